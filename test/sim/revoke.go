@@ -72,6 +72,7 @@ func (d *driver) revoke() error {
 	}
 	if !r.ending.Fenced {
 		spawn(r.knock)
+		spawn(r.watchGreeting)
 		spawn(r.fence)
 		spawn(r.watchLease)
 	}
@@ -154,12 +155,27 @@ func (r *revocation) knock(p *engine.Proc) {
 	if linked && !agent.Up() {
 		return
 	}
-	alone := !durability.SemiSync(r.n.view.keyspace, r.n.w.records(r.n.view), r.old.alias)
-	r.ending.Greets = alone && linked && server.usable()
+	r.ending.Greets = r.ending.Greets || r.alone() && linked && server.usable()
 	if !r.ending.Greets && r.ending.AgentGone == fact.Unknown {
 		r.ending.AgentGone = fact.False
 	}
 	r.changed.Fire()
+}
+
+// alone says that the old primary's commits need no acknowledgement.
+func (r *revocation) alone() bool {
+	return !durability.SemiSync(r.n.view.keyspace, r.n.w.records(r.n.view), r.old.alias)
+}
+
+// watchGreeting notes when the old primary's server greets after all.
+func (r *revocation) watchGreeting(p *engine.Proc) {
+	for r.alone() && !r.ending.Greets {
+		p.Sleep(pollTime)
+		if r.n.w.Linked(p.Actor.Host, r.old.host) && r.old.server.usable() {
+			r.ending.Greets = true
+			r.changed.Fire()
+		}
+	}
 }
 
 // fence tries to end the reign at the old primary itself.

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -348,6 +349,37 @@ func TestEmergencySilentAgent(t *testing.T) {
 	f.wantReign(b, 2, a)
 	if !f.Look(a).ReadOnly || !noted(w, a, "has closed its server") {
 		t.Errorf("the old primary is %+v: %v", f.Look(a), w.GetOperation())
+	}
+}
+
+// TestEmergencyGreetsLate: a server that stood still at the knock, and is back before the lease has ended, has to be closed too.
+func TestEmergencyGreetsLate(t *testing.T) {
+	f := newWorld(t, false)
+	var knocks atomic.Int32
+	f.deps.Greets = func(context.Context, string) bool { return knocks.Add(1) > 1 }
+	f.deps.Fence = nil
+	policy := topov1.Durability_DURABILITY_NONE
+	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
+	f.work(t)
+	end := f.hold(a, 1)
+	f.Do(a, (*orchtest.Server).Mute)
+	f.Do(b, fails("FenceServer"))
+	f.Do(c, fails("FenceServer"))
+	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil))
+	must(t, err)
+	for range 3 {
+		f.Await(t, b, "FenceServer")
+	}
+	end()
+	for range 3 {
+		f.Await(t, b, "FenceServer")
+	}
+	f.Do(b, func(s *orchtest.Server) { s.Fail("FenceServer", nil) })
+	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
+	must(t, err)
+	f.wantReign(b, 2, a)
+	if !noted(w, a, "has closed its server") {
+		t.Errorf("another reigns, and nobody has closed the old primary: %v", w.GetOperation())
 	}
 }
 

@@ -152,6 +152,9 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 	if !r.ending.Fenced {
 		wg.Go(func() { r.fence(bounded) })
 		wg.Go(func() { r.watchLease(bounded) })
+		if r.alone && r.primary != nil && !r.ending.Greets {
+			wg.Go(func() { r.watchGreeting(bounded) })
+		}
 		if r.foundDead() {
 			wg.Go(func() {
 				_, found := r.knock(bounded)
@@ -381,12 +384,9 @@ func (r *revocation) foundDead() bool {
 func (r *revocation) knock(ctx context.Context) (silent bool, found func()) {
 	bounded, cancel := context.WithTimeout(ctx, knockTime)
 	defer cancel()
-	at := func(port uint32) string {
-		return net.JoinHostPort(r.primary.GetHost(), strconv.FormatUint(uint64(port), 10))
-	}
 	greets := make(chan bool, 1) // at the same time, since a silent agent takes all of it
-	go func() { greets <- r.alone && r.Greets(bounded, at(r.primary.GetMysqlPort())) }()
-	if r.Refused(bounded, at(r.primary.GetAgentPort())) {
+	go func() { greets <- r.alone && r.Greets(bounded, address(r.primary, r.primary.GetMysqlPort())) }()
+	if r.Refused(bounded, address(r.primary, r.primary.GetAgentPort())) {
 		return false, func() {} // fence goes on to its server
 	}
 	silent = bounded.Err() != nil
@@ -394,6 +394,19 @@ func (r *revocation) knock(ctx context.Context) (silent bool, found func()) {
 	return silent, func() {
 		if r.ending.Greets = there; !there && r.ending.AgentGone == fact.Unknown {
 			r.ending.AgentGone = fact.False
+		}
+	}
+}
+
+// watchGreeting notes when the old primary's server greets after all: it stood still or was cut off at the knock, and is back before the lease has ended.
+func (r *revocation) watchGreeting(ctx context.Context) {
+	for sleep(ctx, pause) {
+		bounded, cancel := context.WithTimeout(ctx, knockTime)
+		there := r.Greets(bounded, address(r.primary, r.primary.GetMysqlPort()))
+		cancel()
+		if there {
+			r.tell(ctx, func() { r.ending.Greets = true })
+			return
 		}
 	}
 }
@@ -468,7 +481,12 @@ func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (sta
 
 // serverRefuses says whether a tablet's host answers that nobody listens at its server.
 func (j *job) serverRefuses(ctx context.Context, t *topov1.Tablet) bool {
-	return j.Refused(ctx, net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)))
+	return j.Refused(ctx, address(t, t.GetMysqlPort()))
+}
+
+// address is that of a port on a tablet's host.
+func address(t *topov1.Tablet, port uint32) string {
+	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(port), 10))
 }
 
 // down says whether the agent of the old primary sees that its server does not run, or only comes up: it comes up closed.
