@@ -19,8 +19,8 @@ const headerTime = 10 * time.Second
 // serve answers the agent's service, /healthz and /metrics until ctx ends.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux := http.NewServeMux()
-	path, handler := tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a})
-	mux.Handle(path, handler)
+	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}))
+	mux.Handle(a.mover.Handler())
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))
 	protocols := new(http.Protocols)

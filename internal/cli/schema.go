@@ -166,7 +166,7 @@ func (a *App) schemaApply() *cobra.Command {
 	a.JSONFlag(cmd)
 	cmd.Flags().StringVar(&sql, "sql", "", "the statements, with semicolons between them")
 	cmd.Flags().StringVar(&file, "file", "", "file with the statements; - for the standard input")
-	cmd.Flags().StringSliceVar(&shards, "shards", nil, "only on these shards")
+	cmd.Flags().StringSliceVar(&shards, "shards", nil, "only on these shards (default: all but those that follow others in a reshard)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say what would be run")
 	return cmd
 }

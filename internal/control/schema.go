@@ -12,6 +12,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"connectrpc.com/connect"
@@ -58,15 +59,20 @@ type primary struct {
 	tablet *topov1.Tablet
 }
 
-// primaries returns the primary of each shard, or of those in only; a shard without one is an error.
+// primaries returns the primary of each shard, or of those in only; a shard without one is an error. Those that only follow others are left out unless they are named: their tables
+// change by their streams, at the right place among the rows.
 func (s *Server) primaries(ctx context.Context, keyspace string, only []string) ([]primary, error) {
 	shards, err := s.Topo.Shards(ctx, keyspace)
 	if err != nil {
 		return nil, err
 	}
+	moving, err := s.Topo.Movements(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var out []primary
 	for _, rec := range shards {
-		if len(only) > 0 && !slices.Contains(only, rec.GetName()) {
+		if !slices.Contains(only, rec.GetName()) && (len(only) > 0 || move.Follows(moving, keyspace, rec.GetName())) {
 			continue
 		}
 		if rec.GetPrimary() == "" {

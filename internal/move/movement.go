@@ -72,15 +72,19 @@ func AcrossKeyspaces(m *reshardv1.Movement) bool {
 	return len(m.GetSources()) > 0 && len(m.GetTargets()) > 0 && m.GetSources()[0].GetKeyspace() != m.GetTargets()[0].GetKeyspace()
 }
 
+// Follows says whether a shard has copies of the tables of other shards of its keyspace, and does not serve.
+func Follows(list []*reshardv1.Movement, keyspace, shard string) bool {
+	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
+		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED &&
+			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == keyspace && e.GetShard() == shard })
+	})
+}
+
 // Conflict says why two movements can't be at the same time; "" if they can. Whoever only copies a table leaves it to others to copy it too.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
-		for _, e := range slices.Concat(a.GetSources(), a.GetTargets()) {
-			if slices.ContainsFunc(slices.Concat(b.GetSources(), b.GetTargets()), func(o *reshardv1.MovementEnd) bool {
-				return o.GetKeyspace() == e.GetKeyspace() && o.GetShard() == e.GetShard()
-			}) {
-				return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
-			}
+		if e := shared(a, b); e != nil {
+			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
 		}
 		return ""
 	}
@@ -92,6 +96,23 @@ func Conflict(a, b *reshardv1.Movement) string {
 		}
 	}
 	return ""
+}
+
+// shared is a shard that two movements both read or write; nil if there is none.
+func shared(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
+	for _, e := range slices.Concat(a.GetSources(), a.GetTargets()) {
+		if slices.ContainsFunc(slices.Concat(b.GetSources(), b.GetTargets()), func(o *reshardv1.MovementEnd) bool {
+			return o.GetKeyspace() == e.GetKeyspace() && o.GetShard() == e.GetShard()
+		}) {
+			return e
+		}
+	}
+	return nil
+}
+
+// GoesFirst says whether the copy of b has to wait for that of a: it runs, has a higher priority, and needs one of the same shards.
+func GoesFirst(a, b *reshardv1.Movement) bool {
+	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() && shared(a, b) != nil
 }
 
 // tablesOf are the tables that a movement changes, and those that it only reads, as KEYSPACE.TABLE.

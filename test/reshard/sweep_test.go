@@ -66,6 +66,8 @@ type world struct {
 	// home is how it looks before anything was done. kept says that a cancel has left the copied tables, which are a person's to remove.
 	home string
 	kept bool
+	// other is the kind of its workflows, if that is neither reshard nor movetables.
+	other run.Kind
 }
 
 // hand is an agent that can be stopped and started again.
@@ -343,6 +345,9 @@ func (w *world) kind() run.Kind { return w.kindOn(w.topo) }
 // kindOn is the kind for a node that has a topology of its own.
 func (w *world) kindOn(tp *topo.Topo) run.Kind {
 	deps := moves.Deps{Topo: tp, Agents: w.dialer, Login: w.creds.Stream}
+	if w.other != nil {
+		return w.other
+	}
 	if w.source == "shop" {
 		return shards.Kinds(deps)[0]
 	}
@@ -502,11 +507,15 @@ func TestSweepTables(t *testing.T) {
 	sweep(t, main, "cancel", "switch")
 }
 
-func sweep(t *testing.T, source string, operations ...string) {
-	opts := workflowtest.Options{Every: 40, Random: 2, Disturbed: 1, Patience: 2 * patience}
+// sweepOptions are some points of each operation; in the long form all, and each disturbance at each boundary of a step.
+func sweepOptions() workflowtest.Options {
 	if os.Getenv("PELORUS_LONG") != "" {
-		opts.Every, opts.Random, opts.Disturbed = 1, 50, 100
+		return workflowtest.Options{Patience: 2 * patience}
 	}
+	return workflowtest.Options{Every: 40, Random: 2, Disturbed: 1, Patience: 2 * patience}
+}
+
+func sweep(t *testing.T, source string, operations ...string) {
 	operate := func(name string, args proto.Message) func(ctx context.Context, r *run.Runner) (string, error) {
 		return func(ctx context.Context, r *run.Runner) (string, error) {
 			_, err := r.Operate(ctx, id, name, args, "a test", 0)
@@ -547,7 +556,7 @@ func sweep(t *testing.T, source string, operations ...string) {
 					continue
 				}
 				t.Run(op.name, func(t *testing.T) {
-					workflowtest.Sweep(t, opts, func(t *testing.T) workflowtest.Trial {
+					workflowtest.Sweep(t, sweepOptions(), func(t *testing.T) workflowtest.Trial {
 						w.t = t
 						w.goHome()
 						op.prepare()

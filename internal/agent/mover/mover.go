@@ -1,5 +1,5 @@
 // Package mover runs the streams of rows that leave this tablet's shard, while the tablet reigns: the topology says which there are, and is asked again each time
-// that a stream is taken up. What streams into the shard have left there, and nobody knows any more, it removes.
+// that a stream is taken up. What streams into the shard have left there, and nobody knows any more, it removes. It also answers change feeds, from the same reader of the log.
 //
 // It decides neither what is moved nor when other shards serve. It never writes to the targets of a movement that was stopped: a target refuses
 // who has lost its stream, whatever that one believes.
@@ -37,7 +37,7 @@ const (
 	// retryFirst and retryMost bound the pause after a failure, hopeless is the one after an error that nothing but a person cures.
 	retryFirst, retryMost, hopeless = 50 * time.Millisecond, 5 * time.Second, 30 * time.Second
 	// firstReader is the server id of the first stream's reader, far above the numbers of tablets; the others follow.
-	firstReader, readers = 4_200_000_000, 10_000
+	firstReader, readers = 4_200_000_000, 90_000_000
 )
 
 // Config says for whom a mover works.
@@ -66,13 +66,32 @@ type Mover struct {
 	// gates says that tables of this shard may be moved, and so closed.
 	gates atomic.Bool
 
+	// hub is the one reader of the server's log for all streams and feeds; number counts those who have needed an id for reading it.
+	hub    *dump.Hub
+	number atomic.Uint32
+	// feeds has a place for each change feed that is open.
+	feeds chan struct{}
+
 	mu      sync.Mutex
 	streams map[string]*stream
-	number  uint32
+	// undone is what change feeds leave out.
+	undone []feed.Undone
 }
 
 // New makes a mover that runs nothing yet.
-func New(cfg Config) *Mover { return &Mover{cfg: cfg, streams: map[string]*stream{}} }
+func New(cfg Config) *Mover {
+	m := &Mover{cfg: cfg, streams: map[string]*stream{}, feeds: make(chan struct{}, mostFeeds)}
+	m.hub = feed.NewHub(m.dialSource, m.readerID)
+	return m
+}
+
+// dialSource opens a session on the tablet's own server for packages of move.
+func (m *Mover) dialSource(ctx context.Context) (*client.Conn, error) {
+	return m.cfg.Source(ctx, move.Session())
+}
+
+// readerID is a server id for one more reader of the log.
+func (m *Mover) readerID() uint32 { return firstReader + m.number.Add(1)%readers }
 
 // Run works until ctx ends.
 func (m *Mover) Run(ctx context.Context) {
@@ -129,8 +148,7 @@ func (m *Mover) arrange(ctx context.Context, work *sync.WaitGroup, list []*resha
 		if m.streams[id] != nil {
 			continue
 		}
-		m.number++
-		s.reader = firstReader + m.number%readers
+		s.reader = m.readerID()
 		running, stop := context.WithCancel(ctx)
 		s.stop, m.streams[id] = stop, s
 		work.Go(func() { s.run(running) })
@@ -140,7 +158,7 @@ func (m *Mover) arrange(ctx context.Context, work *sync.WaitGroup, list []*resha
 // alike says whether a stream may go on after a change of what is moved: not if that is another workflow's by now, which has the name of one that was cancelled.
 func alike(a, b *reshardv1.Movement) bool {
 	moves := func(m *reshardv1.Movement) *reshardv1.Movement {
-		return &reshardv1.Movement{Leg: m.Leg, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables()}
+		return &reshardv1.Movement{Leg: m.Leg, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
 	}
 	return proto.Equal(moves(a), moves(b))
 }
@@ -196,6 +214,10 @@ func (s *stream) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			log.Info("stream_ended")
 			return
+		}
+		if errors.Is(err, copy.ErrAgain) {
+			log.Info("stream_altered_table", obs.Err(err))
+			continue
 		}
 		if undone, ok := errors.AsType[*feed.UndoneError](err); ok {
 			s.undone = append(s.undone, undone.Undone...)

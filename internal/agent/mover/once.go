@@ -1,9 +1,7 @@
 package mover
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -16,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/apply"
@@ -41,22 +40,19 @@ const (
 
 // once connects, takes the stream up where it was, and goes on until something fails.
 func (s *stream) once(ctx context.Context) error {
-	source, err := s.cfg.Source(ctx, move.Session())
+	source, err := s.dialSource(ctx)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	tables, err := s.tables(ctx, source)
-	if err != nil {
-		return err
-	}
 	cfg := copy.Config{
-		Dial:     func(ctx context.Context) (*client.Conn, error) { return s.cfg.Source(ctx, move.Session()) },
-		ServerID: s.reader, Undone: s.undone, Tables: tables, Into: s.movement.GetTargets()[0].GetDatabase(), Allowed: s.allowed, Told: s.told.goes,
+		Dial: s.dialSource, ServerID: s.reader, Hub: s.hub, Undone: s.undone, Into: s.movement.GetTargets()[0].GetDatabase(), Allowed: s.allowed, Told: s.told.goes,
+		OnDDL: onDDL[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), Waits: s.told.waitsFor,
 		Finish: func(ctx context.Context) error { return s.indexes(ctx, source) },
 	}
-	if !s.movement.GetFullSpeed() {
-		cfg.Pace = (&pacer{stream: s, conn: source}).pace
+	pacer := &pacer{stream: s, conn: source}
+	if cfg.Pace = pacer.pace; s.movement.GetFullSpeed() {
+		cfg.Pace = pacer.yield
 	}
 	defer func() {
 		for _, t := range cfg.Targets {
@@ -69,46 +65,77 @@ func (s *stream) once(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	id := move.StreamID(s.movement, s.source)
-	files, grouped := true, slices.ContainsFunc(tables, func(t copy.Table) bool { return t.Into != "" })
+	files := true
 	for _, i := range places {
-		to := s.movement.GetTargets()[i]
-		t := copy.Target{Stream: id, Unnoted: grouped}
-		if t.Range, err = vindex.ParseShardName(to.GetShard()); err != nil {
-			return err
-		}
-		if t.Conn, err = s.dial(ctx, to); err != nil {
-			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
-		}
-		cfg.Targets = append(cfg.Targets, t)
-		_, takes, err := t.Conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile")
+		takes, err := s.connect(ctx, &cfg, i, lanes/len(places))
 		if err != nil {
+			to := s.movement.GetTargets()[i]
 			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 		}
-		files = files && takes[0][0].String() == "1"
-		epoch, err := apply.Newest(ctx, t.Conn, id)
-		if err != nil {
-			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
-		}
-		cfg.Epoch = max(cfg.Epoch, epoch+1)
-		if grouped { // sessions would stand in each other's way, since their rows count into the same groups
-			continue
-		}
-		for range lanes / len(places) {
-			lane, err := s.dial(ctx, to)
-			if err != nil {
-				return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
-			}
-			last := &cfg.Targets[len(cfg.Targets)-1]
-			last.Lanes = append(last.Lanes, lane)
-		}
+		files = files && takes
+	}
+	described, database := source, s.movement.GetSources()[s.source].GetDatabase()
+	if cfg.OnDDL != copy.StopAtDDL {
+		described, database = cfg.Targets[0].Conn, cfg.Into
+	}
+	if cfg.Tables, err = s.tables(ctx, source, described, database); err != nil {
+		return err
 	}
 	for i := range cfg.Tables {
 		if files {
 			cfg.Tables[i].Table = cfg.Tables[i].Filed()
 		}
 	}
-	return copy.Run(ctx, cfg)
+	err = copy.Run(ctx, cfg)
+	if ctx.Err() != nil && cfg.OnDDL == copy.ApplyDDL {
+		for _, i := range places {
+			s.endIndexes(ctx, s.movement.GetTargets()[i])
+		}
+	}
+	return err
+}
+
+// onDDL are the policies; any other one stops.
+var onDDL = map[reshardv1.OnDdl]copy.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copy.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copy.IgnoreDDL}
+
+// connect adds a target of the movement to those of a copy, with so many lanes, and says whether it takes rows as files. The caller closes the sessions, also after an error.
+func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, lanes int) (files bool, err error) {
+	to := s.movement.GetTargets()[at]
+	into, err := move.StreamsInto(s.movement)
+	if err != nil {
+		return false, err
+	}
+	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
+	t := copy.Target{Stream: move.StreamID(s.movement, s.source), Unnoted: grouped, Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) }}
+	for _, other := range into[at] {
+		if other != s.source {
+			t.Others = append(t.Others, move.StreamID(s.movement, other))
+		}
+	}
+	if t.Range, err = vindex.ParseShardName(to.GetShard()); err != nil {
+		return false, err
+	}
+	if t.Conn, err = s.dial(ctx, to); err != nil {
+		return false, err
+	}
+	defer func() { cfg.Targets = append(cfg.Targets, t) }()
+	_, takes, err := t.Conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile")
+	if err != nil {
+		return false, err
+	}
+	epoch, err := apply.Newest(ctx, t.Conn, t.Stream)
+	if err != nil {
+		return false, err
+	}
+	cfg.Epoch = max(cfg.Epoch, epoch+1)
+	for !grouped && len(t.Lanes) < lanes { // sessions whose rows count into the same groups would stand in each other's way
+		lane, err := s.dial(ctx, to)
+		if err != nil {
+			return false, err
+		}
+		t.Lanes = append(t.Lanes, lane)
+	}
+	return takes[0][0].String() == "1", nil
 }
 
 // indexes makes the indexes that were left for later, on all targets at the same time. Where several sources write into a target, the first of them does it for all.
@@ -152,15 +179,9 @@ func (s *stream) others(ctx context.Context, target *client.Conn, sources []int)
 	for _, source := range sources {
 		id := move.StreamID(s.movement, source)
 		for {
-			_, rows, err := target.QueryAll(ctx, move.ReadStream(id))
-			if err != nil || len(rows) != 1 {
-				return fmt.Errorf("ask how far the stream %s is: %w", id, cmp.Or(err, errStopped))
-			}
-			var p copy.Progress
-			if text := rows[0][2].String(); text != "" {
-				if err := json.Unmarshal([]byte(text), &p); err != nil {
-					return fmt.Errorf("the progress of the stream %s: %w", id, err)
-				}
+			p, err := copy.ReadProgress(ctx, target, id)
+			if err != nil {
+				return err
 			}
 			if p.Copied {
 				break
@@ -203,8 +224,8 @@ func (s *stream) allowed(ctx context.Context) error {
 	return nil
 }
 
-// tables are those that this source has to move. It notes how large they are.
-func (s *stream) tables(ctx context.Context, conn *client.Conn) ([]copy.Table, error) {
+// tables are those that this source has to move. They are described as a server has them in a database. It notes how large they are.
+func (s *stream) tables(ctx context.Context, conn, described *client.Conn, in string) ([]copy.Table, error) {
 	database := s.movement.GetSources()[s.source].GetDatabase()
 	var names []string
 	how := map[string]*reshardv1.MovedTable{}
@@ -217,7 +238,7 @@ func (s *stream) tables(ctx context.Context, conn *client.Conn) ([]copy.Table, e
 	if len(names) == 0 {
 		return nil, nil
 	}
-	list, err := diff.Tables(ctx, conn, database, names)
+	list, err := diff.Tables(ctx, described, in, names)
 	if err != nil {
 		return nil, err
 	}
@@ -229,6 +250,7 @@ func (s *stream) tables(ctx context.Context, conn *client.Conn) ([]copy.Table, e
 	s.told.begins(sizes)
 	out := make([]copy.Table, 0, len(list))
 	for _, t := range list {
+		t = t.As(database, "")
 		place, err := t.Placed(how[t.Name].GetOnTargets())
 		if err != nil {
 			return nil, err
@@ -236,13 +258,14 @@ func (s *stream) tables(ctx context.Context, conn *client.Conn) ([]copy.Table, e
 		if own := how[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
 			t = t.Shared(own.GetColumns())
 		}
-		out = append(out, copy.Table{Table: t, Place: place, Into: how[t.Name].GetInto()})
+		fixed := slices.Concat(how[t.Name].GetOnSources().GetColumns(), how[t.Name].GetOnTargets().GetColumns())
+		out = append(out, copy.Table{Table: t, Place: place, Into: how[t.Name].GetInto(), Fixed: fixed, Whole: how[t.Name].GetOnSources() == nil})
 	}
 	return out, nil
 }
 
-// dial opens a session on the primary of a shard. One that does not reign refuses what is written.
-func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.Conn, error) {
+// primary is the tablet that reigns over a shard.
+func (s *stream) primary(ctx context.Context, to *reshardv1.MovementEnd) (*topov1.Tablet, error) {
 	shard, _, err := s.cfg.Topo.Shard(ctx, to.GetKeyspace(), to.GetShard())
 	if err != nil {
 		return nil, err
@@ -251,6 +274,12 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 		return nil, errcode.New(errcode.NoPrimary, to.GetKeyspace()+"/"+to.GetShard())
 	}
 	t, _, err := s.cfg.Topo.Tablet(ctx, to.GetKeyspace(), to.GetShard(), shard.GetPrimary())
+	return t, err
+}
+
+// dial opens a session on the primary of a shard. One that does not reign refuses what is written.
+func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.Conn, error) {
+	t, err := s.primary(ctx, to)
 	if err != nil {
 		return nil, err
 	}

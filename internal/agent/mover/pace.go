@@ -1,14 +1,18 @@
 package mover
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
 
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/pace"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 
@@ -32,7 +36,8 @@ type pacer struct {
 	// count and at are those of the last look at the source.
 	count uint64
 	at    time.Time
-	asked time.Time
+	// asked is when replicas were last found near enough, first when nobody with a higher priority was found at work.
+	asked, first time.Time
 }
 
 // statements is how many statements the source's server has run until now.
@@ -62,7 +67,7 @@ func (p *pacer) pace(ctx context.Context, quiet func()) error {
 		_, _, err := p.look(ctx)
 		return err
 	}
-	if err := p.replicas(ctx); err != nil {
+	if err := cmp.Or(p.yield(ctx, quiet), p.replicas(ctx)); err != nil {
 		return err
 	}
 	took, n, err := p.look(ctx)
@@ -108,6 +113,48 @@ func sleep(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+// yield is for copy.Config too: it waits while a workflow of a higher priority copies from or to one of this one's shards.
+func (p *pacer) yield(ctx context.Context, _ func()) error {
+	for time.Since(p.first) >= lagEvery {
+		other := p.ahead(ctx)
+		if other == "" {
+			p.first = time.Now()
+			p.told.waitsFor("")
+			return ctx.Err()
+		}
+		p.told.waitsFor("the copy of " + other + ", which has a higher priority")
+		if err := sleep(ctx, lagPause); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ahead names a workflow that goes first and is copying. One that stands still, or of which nothing is known, is nobody's to wait for.
+func (p *pacer) ahead(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, lagTime)
+	defer cancel()
+	all, _ := p.cfg.Topo.Movements(ctx)
+	for _, m := range all {
+		if move.GoesFirst(m, p.movement) && slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool { return p.copies(ctx, m, e) }) {
+			return m.GetWorkflow()
+		}
+	}
+	return ""
+}
+
+// copies says whether a source is known to be copying rows for a movement.
+func (p *pacer) copies(ctx context.Context, m *reshardv1.Movement, source *reshardv1.MovementEnd) bool {
+	t, err := p.primary(ctx, source)
+	if err != nil {
+		return false
+	}
+	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	return err == nil && slices.ContainsFunc(resp.Msg.GetStatus().GetStreams().GetList(), func(s *tabletv1.StreamStatus) bool {
+		return s.GetWorkflow() == m.GetWorkflow() && s.Copied != nil && !s.GetCopied() && s.GetError() == ""
+	})
 }
 
 // replicas waits while a replica of a target is too far behind.

@@ -36,7 +36,7 @@ type told struct {
 func (t *told) begins(sizes map[string]uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.sizes, t.since, t.rate, t.second = sizes, time.Time{}, 0, false
+	t.sizes, t.since, t.rate, t.second, t.waits = sizes, time.Time{}, 0, false, ""
 }
 
 // fails notes why the stream stands still, and says whether that is news.
@@ -67,7 +67,7 @@ func (t *told) goes(p copy.Progress) error {
 	return nil
 }
 
-// waitsFor notes whom the copy leaves room for; "" is nobody.
+// waitsFor notes what the stream waits for; "" is nobody.
 func (t *told) waitsFor(whom string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -82,15 +82,15 @@ func (t *told) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	if t.err != nil {
 		out.Error = proto.String(t.err.Error())
 	}
+	if t.waits != "" {
+		out.WaitsFor = &t.waits
+	}
 	if !p.Done && t.sizes != nil {
 		var total uint64
 		for n := range maps.Values(t.sizes) {
 			total += n
 		}
 		out.TotalRows, out.RowsPerSecond, out.Indexing = &total, &t.rate, &p.Copied
-		if t.waits != "" {
-			out.WaitsFor = &t.waits
-		}
 		if p.Table != "" {
 			out.Table, out.TableRows, out.TableTotalRows = &p.Table, &p.TableRows, proto.Uint64(t.sizes[p.Table])
 		}

@@ -9,6 +9,7 @@
 package controlv1
 
 import (
+	changev1 "github.com/pelorusdb/pelorus/internal/api/changev1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -26,6 +27,139 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type WatchChangesRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	// cursor is that of an earlier response; absent is now.
+	Cursor *string `protobuf:"bytes,2,opt,name=cursor" json:"cursor,omitempty"`
+	// tables are all of them if empty. Their placement is taken from the vschema.
+	Tables []*changev1.TableFilter `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
+	// key_range is written as a shard's name is; absent is all.
+	KeyRange      *string `protobuf:"bytes,4,opt,name=key_range,json=keyRange" json:"key_range,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchChangesRequest) Reset() {
+	*x = WatchChangesRequest{}
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchChangesRequest) ProtoMessage() {}
+
+func (x *WatchChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchChangesRequest.ProtoReflect.Descriptor instead.
+func (*WatchChangesRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *WatchChangesRequest) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *WatchChangesRequest) GetCursor() string {
+	if x != nil && x.Cursor != nil {
+		return *x.Cursor
+	}
+	return ""
+}
+
+func (x *WatchChangesRequest) GetTables() []*changev1.TableFilter {
+	if x != nil {
+		return x.Tables
+	}
+	return nil
+}
+
+func (x *WatchChangesRequest) GetKeyRange() string {
+	if x != nil && x.KeyRange != nil {
+		return *x.KeyRange
+	}
+	return ""
+}
+
+type WatchChangesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// transactions are of one shard, in the order of their commits.
+	Shard        *string                 `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
+	Transactions []*changev1.Transaction `protobuf:"bytes,2,rep,name=transactions" json:"transactions,omitempty"`
+	// cursor is behind all that came. It is absent while the last transaction goes on in the next response.
+	Cursor        *string `protobuf:"bytes,3,opt,name=cursor" json:"cursor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchChangesResponse) Reset() {
+	*x = WatchChangesResponse{}
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchChangesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchChangesResponse) ProtoMessage() {}
+
+func (x *WatchChangesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchChangesResponse.ProtoReflect.Descriptor instead.
+func (*WatchChangesResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *WatchChangesResponse) GetShard() string {
+	if x != nil && x.Shard != nil {
+		return *x.Shard
+	}
+	return ""
+}
+
+func (x *WatchChangesResponse) GetTransactions() []*changev1.Transaction {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+func (x *WatchChangesResponse) GetCursor() string {
+	if x != nil && x.Cursor != nil {
+		return *x.Cursor
+	}
+	return ""
+}
+
 type CreateMaterializeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// id is KEYSPACE.NAME; the keyspace is the one that gets the table.
@@ -37,13 +171,14 @@ type CreateMaterializeRequest struct {
 	DryRun        *bool   `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	By            *string `protobuf:"bytes,6,opt,name=by" json:"by,omitempty"`
 	FullSpeed     *bool   `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	Priority      *int32  `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateMaterializeRequest) Reset() {
 	*x = CreateMaterializeRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[0]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -55,7 +190,7 @@ func (x *CreateMaterializeRequest) String() string {
 func (*CreateMaterializeRequest) ProtoMessage() {}
 
 func (x *CreateMaterializeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[0]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -68,7 +203,7 @@ func (x *CreateMaterializeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMaterializeRequest.ProtoReflect.Descriptor instead.
 func (*CreateMaterializeRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{0}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CreateMaterializeRequest) GetId() string {
@@ -120,6 +255,13 @@ func (x *CreateMaterializeRequest) GetFullSpeed() bool {
 	return false
 }
 
+func (x *CreateMaterializeRequest) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 type CreateMaterializeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
@@ -130,7 +272,7 @@ type CreateMaterializeResponse struct {
 
 func (x *CreateMaterializeResponse) Reset() {
 	*x = CreateMaterializeResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[1]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -142,7 +284,7 @@ func (x *CreateMaterializeResponse) String() string {
 func (*CreateMaterializeResponse) ProtoMessage() {}
 
 func (x *CreateMaterializeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[1]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -155,7 +297,7 @@ func (x *CreateMaterializeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMaterializeResponse.ProtoReflect.Descriptor instead.
 func (*CreateMaterializeResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateMaterializeResponse) GetWorkflow() *workflowv1.Workflow {
@@ -185,7 +327,7 @@ type BackfillLookupRequest struct {
 
 func (x *BackfillLookupRequest) Reset() {
 	*x = BackfillLookupRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -197,7 +339,7 @@ func (x *BackfillLookupRequest) String() string {
 func (*BackfillLookupRequest) ProtoMessage() {}
 
 func (x *BackfillLookupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -210,7 +352,7 @@ func (x *BackfillLookupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackfillLookupRequest.ProtoReflect.Descriptor instead.
 func (*BackfillLookupRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *BackfillLookupRequest) GetKeyspace() string {
@@ -251,7 +393,7 @@ type BackfillLookupResponse struct {
 
 func (x *BackfillLookupResponse) Reset() {
 	*x = BackfillLookupResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +405,7 @@ func (x *BackfillLookupResponse) String() string {
 func (*BackfillLookupResponse) ProtoMessage() {}
 
 func (x *BackfillLookupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +418,7 @@ func (x *BackfillLookupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackfillLookupResponse.ProtoReflect.Descriptor instead.
 func (*BackfillLookupResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BackfillLookupResponse) GetWorkflow() *workflowv1.Workflow {
@@ -303,7 +445,7 @@ type ListStreamsRequest struct {
 
 func (x *ListStreamsRequest) Reset() {
 	*x = ListStreamsRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -315,7 +457,7 @@ func (x *ListStreamsRequest) String() string {
 func (*ListStreamsRequest) ProtoMessage() {}
 
 func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -328,7 +470,7 @@ func (x *ListStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsRequest.ProtoReflect.Descriptor instead.
 func (*ListStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListStreamsRequest) GetWorkflow() string {
@@ -347,7 +489,7 @@ type ListStreamsResponse struct {
 
 func (x *ListStreamsResponse) Reset() {
 	*x = ListStreamsResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -359,7 +501,7 @@ func (x *ListStreamsResponse) String() string {
 func (*ListStreamsResponse) ProtoMessage() {}
 
 func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,7 +514,7 @@ func (x *ListStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStreamsResponse.ProtoReflect.Descriptor instead.
 func (*ListStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListStreamsResponse) GetStreams() []*WorkflowStream {
@@ -396,7 +538,7 @@ type WorkflowStream struct {
 
 func (x *WorkflowStream) Reset() {
 	*x = WorkflowStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -408,7 +550,7 @@ func (x *WorkflowStream) String() string {
 func (*WorkflowStream) ProtoMessage() {}
 
 func (x *WorkflowStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -421,7 +563,7 @@ func (x *WorkflowStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStream.ProtoReflect.Descriptor instead.
 func (*WorkflowStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WorkflowStream) GetWorkflow() string {
@@ -468,7 +610,7 @@ type TargetStream struct {
 
 func (x *TargetStream) Reset() {
 	*x = TargetStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -480,7 +622,7 @@ func (x *TargetStream) String() string {
 func (*TargetStream) ProtoMessage() {}
 
 func (x *TargetStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -493,7 +635,7 @@ func (x *TargetStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetStream.ProtoReflect.Descriptor instead.
 func (*TargetStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TargetStream) GetShard() string {
@@ -533,7 +675,7 @@ type FindLeftoversRequest struct {
 
 func (x *FindLeftoversRequest) Reset() {
 	*x = FindLeftoversRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +687,7 @@ func (x *FindLeftoversRequest) String() string {
 func (*FindLeftoversRequest) ProtoMessage() {}
 
 func (x *FindLeftoversRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +700,7 @@ func (x *FindLeftoversRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindLeftoversRequest.ProtoReflect.Descriptor instead.
 func (*FindLeftoversRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FindLeftoversRequest) GetRemove() bool {
@@ -579,7 +721,7 @@ type FindLeftoversResponse struct {
 
 func (x *FindLeftoversResponse) Reset() {
 	*x = FindLeftoversResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +733,7 @@ func (x *FindLeftoversResponse) String() string {
 func (*FindLeftoversResponse) ProtoMessage() {}
 
 func (x *FindLeftoversResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +746,7 @@ func (x *FindLeftoversResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindLeftoversResponse.ProtoReflect.Descriptor instead.
 func (*FindLeftoversResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FindLeftoversResponse) GetLeftovers() []*Leftover {
@@ -640,7 +782,7 @@ type Leftover struct {
 
 func (x *Leftover) Reset() {
 	*x = Leftover{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -652,7 +794,7 @@ func (x *Leftover) String() string {
 func (*Leftover) ProtoMessage() {}
 
 func (x *Leftover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -665,7 +807,7 @@ func (x *Leftover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leftover.ProtoReflect.Descriptor instead.
 func (*Leftover) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Leftover) GetKind() string {
@@ -718,16 +860,18 @@ type CreateReshardRequest struct {
 	TargetShards []string `protobuf:"bytes,3,rep,name=target_shards,json=targetShards" json:"target_shards,omitempty"`
 	DryRun       *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	By           *string  `protobuf:"bytes,5,opt,name=by" json:"by,omitempty"`
-	// early_indexes and full_speed are those of the spec.
-	EarlyIndexes  *bool `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
-	FullSpeed     *bool `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	// The rest is that of the spec.
+	EarlyIndexes  *bool            `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
+	FullSpeed     *bool            `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	OnDdl         *reshardv1.OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority      *int32           `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateReshardRequest) Reset() {
 	*x = CreateReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +883,7 @@ func (x *CreateReshardRequest) String() string {
 func (*CreateReshardRequest) ProtoMessage() {}
 
 func (x *CreateReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +896,7 @@ func (x *CreateReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReshardRequest.ProtoReflect.Descriptor instead.
 func (*CreateReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CreateReshardRequest) GetId() string {
@@ -804,6 +948,20 @@ func (x *CreateReshardRequest) GetFullSpeed() bool {
 	return false
 }
 
+func (x *CreateReshardRequest) GetOnDdl() reshardv1.OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return reshardv1.OnDdl(0)
+}
+
+func (x *CreateReshardRequest) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 type CreateReshardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
@@ -814,7 +972,7 @@ type CreateReshardResponse struct {
 
 func (x *CreateReshardResponse) Reset() {
 	*x = CreateReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +984,7 @@ func (x *CreateReshardResponse) String() string {
 func (*CreateReshardResponse) ProtoMessage() {}
 
 func (x *CreateReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +997,7 @@ func (x *CreateReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateReshardResponse.ProtoReflect.Descriptor instead.
 func (*CreateReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CreateReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -865,16 +1023,18 @@ type CreateMoveTablesRequest struct {
 	Tables []string `protobuf:"bytes,3,rep,name=tables" json:"tables,omitempty"`
 	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	By     *string  `protobuf:"bytes,5,opt,name=by" json:"by,omitempty"`
-	// early_indexes and full_speed are those of the spec.
-	EarlyIndexes  *bool `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
-	FullSpeed     *bool `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	// The rest is that of the spec.
+	EarlyIndexes  *bool            `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
+	FullSpeed     *bool            `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	OnDdl         *reshardv1.OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority      *int32           `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateMoveTablesRequest) Reset() {
 	*x = CreateMoveTablesRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +1046,7 @@ func (x *CreateMoveTablesRequest) String() string {
 func (*CreateMoveTablesRequest) ProtoMessage() {}
 
 func (x *CreateMoveTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +1059,7 @@ func (x *CreateMoveTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMoveTablesRequest.ProtoReflect.Descriptor instead.
 func (*CreateMoveTablesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CreateMoveTablesRequest) GetId() string {
@@ -951,6 +1111,20 @@ func (x *CreateMoveTablesRequest) GetFullSpeed() bool {
 	return false
 }
 
+func (x *CreateMoveTablesRequest) GetOnDdl() reshardv1.OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return reshardv1.OnDdl(0)
+}
+
+func (x *CreateMoveTablesRequest) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 type CreateMoveTablesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
@@ -961,7 +1135,7 @@ type CreateMoveTablesResponse struct {
 
 func (x *CreateMoveTablesResponse) Reset() {
 	*x = CreateMoveTablesResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1147,7 @@ func (x *CreateMoveTablesResponse) String() string {
 func (*CreateMoveTablesResponse) ProtoMessage() {}
 
 func (x *CreateMoveTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1160,7 @@ func (x *CreateMoveTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMoveTablesResponse.ProtoReflect.Descriptor instead.
 func (*CreateMoveTablesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CreateMoveTablesResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1012,7 +1186,7 @@ type GetReshardRequest struct {
 
 func (x *GetReshardRequest) Reset() {
 	*x = GetReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1024,7 +1198,7 @@ func (x *GetReshardRequest) String() string {
 func (*GetReshardRequest) ProtoMessage() {}
 
 func (x *GetReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1037,7 +1211,7 @@ func (x *GetReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReshardRequest.ProtoReflect.Descriptor instead.
 func (*GetReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GetReshardRequest) GetId() string {
@@ -1059,7 +1233,7 @@ type GetReshardResponse struct {
 
 func (x *GetReshardResponse) Reset() {
 	*x = GetReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1245,7 @@ func (x *GetReshardResponse) String() string {
 func (*GetReshardResponse) ProtoMessage() {}
 
 func (x *GetReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1258,7 @@ func (x *GetReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetReshardResponse.ProtoReflect.Descriptor instead.
 func (*GetReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1123,7 +1297,7 @@ type ShardStream struct {
 
 func (x *ShardStream) Reset() {
 	*x = ShardStream{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1309,7 @@ func (x *ShardStream) String() string {
 func (*ShardStream) ProtoMessage() {}
 
 func (x *ShardStream) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1322,7 @@ func (x *ShardStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStream.ProtoReflect.Descriptor instead.
 func (*ShardStream) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ShardStream) GetShard() string {
@@ -1189,7 +1363,7 @@ type PauseReshardRequest struct {
 
 func (x *PauseReshardRequest) Reset() {
 	*x = PauseReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1201,7 +1375,7 @@ func (x *PauseReshardRequest) String() string {
 func (*PauseReshardRequest) ProtoMessage() {}
 
 func (x *PauseReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1214,7 +1388,7 @@ func (x *PauseReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseReshardRequest.ProtoReflect.Descriptor instead.
 func (*PauseReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PauseReshardRequest) GetId() string {
@@ -1240,7 +1414,7 @@ type PauseReshardResponse struct {
 
 func (x *PauseReshardResponse) Reset() {
 	*x = PauseReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1252,7 +1426,7 @@ func (x *PauseReshardResponse) String() string {
 func (*PauseReshardResponse) ProtoMessage() {}
 
 func (x *PauseReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1265,7 +1439,7 @@ func (x *PauseReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseReshardResponse.ProtoReflect.Descriptor instead.
 func (*PauseReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PauseReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1279,13 +1453,14 @@ type ResumeReshardRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	By            *string                `protobuf:"bytes,2,opt,name=by" json:"by,omitempty"`
+	Args          *reshardv1.ResumeArgs  `protobuf:"bytes,3,opt,name=args" json:"args,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResumeReshardRequest) Reset() {
 	*x = ResumeReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1472,7 @@ func (x *ResumeReshardRequest) String() string {
 func (*ResumeReshardRequest) ProtoMessage() {}
 
 func (x *ResumeReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1485,7 @@ func (x *ResumeReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeReshardRequest.ProtoReflect.Descriptor instead.
 func (*ResumeReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ResumeReshardRequest) GetId() string {
@@ -1327,6 +1502,13 @@ func (x *ResumeReshardRequest) GetBy() string {
 	return ""
 }
 
+func (x *ResumeReshardRequest) GetArgs() *reshardv1.ResumeArgs {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
 type ResumeReshardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
@@ -1336,7 +1518,7 @@ type ResumeReshardResponse struct {
 
 func (x *ResumeReshardResponse) Reset() {
 	*x = ResumeReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1530,7 @@ func (x *ResumeReshardResponse) String() string {
 func (*ResumeReshardResponse) ProtoMessage() {}
 
 func (x *ResumeReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1543,7 @@ func (x *ResumeReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeReshardResponse.ProtoReflect.Descriptor instead.
 func (*ResumeReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ResumeReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1382,7 +1564,7 @@ type VerifyReshardRequest struct {
 
 func (x *VerifyReshardRequest) Reset() {
 	*x = VerifyReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1576,7 @@ func (x *VerifyReshardRequest) String() string {
 func (*VerifyReshardRequest) ProtoMessage() {}
 
 func (x *VerifyReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1589,7 @@ func (x *VerifyReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyReshardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *VerifyReshardRequest) GetId() string {
@@ -1441,7 +1623,7 @@ type VerifyReshardResponse struct {
 
 func (x *VerifyReshardResponse) Reset() {
 	*x = VerifyReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1635,7 @@ func (x *VerifyReshardResponse) String() string {
 func (*VerifyReshardResponse) ProtoMessage() {}
 
 func (x *VerifyReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1648,7 @@ func (x *VerifyReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyReshardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VerifyReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1495,7 +1677,7 @@ type SwitchTrafficRequest struct {
 
 func (x *SwitchTrafficRequest) Reset() {
 	*x = SwitchTrafficRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1507,7 +1689,7 @@ func (x *SwitchTrafficRequest) String() string {
 func (*SwitchTrafficRequest) ProtoMessage() {}
 
 func (x *SwitchTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1520,7 +1702,7 @@ func (x *SwitchTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SwitchTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SwitchTrafficRequest) GetId() string {
@@ -1561,7 +1743,7 @@ type SwitchTrafficResponse struct {
 
 func (x *SwitchTrafficResponse) Reset() {
 	*x = SwitchTrafficResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1573,7 +1755,7 @@ func (x *SwitchTrafficResponse) String() string {
 func (*SwitchTrafficResponse) ProtoMessage() {}
 
 func (x *SwitchTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1586,7 +1768,7 @@ func (x *SwitchTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SwitchTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SwitchTrafficResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1615,7 +1797,7 @@ type ReverseTrafficRequest struct {
 
 func (x *ReverseTrafficRequest) Reset() {
 	*x = ReverseTrafficRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1809,7 @@ func (x *ReverseTrafficRequest) String() string {
 func (*ReverseTrafficRequest) ProtoMessage() {}
 
 func (x *ReverseTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1822,7 @@ func (x *ReverseTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReverseTrafficRequest.ProtoReflect.Descriptor instead.
 func (*ReverseTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReverseTrafficRequest) GetId() string {
@@ -1681,7 +1863,7 @@ type ReverseTrafficResponse struct {
 
 func (x *ReverseTrafficResponse) Reset() {
 	*x = ReverseTrafficResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1875,7 @@ func (x *ReverseTrafficResponse) String() string {
 func (*ReverseTrafficResponse) ProtoMessage() {}
 
 func (x *ReverseTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1888,7 @@ func (x *ReverseTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReverseTrafficResponse.ProtoReflect.Descriptor instead.
 func (*ReverseTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReverseTrafficResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1735,7 +1917,7 @@ type CompleteReshardRequest struct {
 
 func (x *CompleteReshardRequest) Reset() {
 	*x = CompleteReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1929,7 @@ func (x *CompleteReshardRequest) String() string {
 func (*CompleteReshardRequest) ProtoMessage() {}
 
 func (x *CompleteReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1942,7 @@ func (x *CompleteReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteReshardRequest.ProtoReflect.Descriptor instead.
 func (*CompleteReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompleteReshardRequest) GetId() string {
@@ -1801,7 +1983,7 @@ type CompleteReshardResponse struct {
 
 func (x *CompleteReshardResponse) Reset() {
 	*x = CompleteReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1995,7 @@ func (x *CompleteReshardResponse) String() string {
 func (*CompleteReshardResponse) ProtoMessage() {}
 
 func (x *CompleteReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +2008,7 @@ func (x *CompleteReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteReshardResponse.ProtoReflect.Descriptor instead.
 func (*CompleteReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompleteReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1855,7 +2037,7 @@ type CancelReshardRequest struct {
 
 func (x *CancelReshardRequest) Reset() {
 	*x = CancelReshardRequest{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +2049,7 @@ func (x *CancelReshardRequest) String() string {
 func (*CancelReshardRequest) ProtoMessage() {}
 
 func (x *CancelReshardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +2062,7 @@ func (x *CancelReshardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReshardRequest.ProtoReflect.Descriptor instead.
 func (*CancelReshardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CancelReshardRequest) GetId() string {
@@ -1921,7 +2103,7 @@ type CancelReshardResponse struct {
 
 func (x *CancelReshardResponse) Reset() {
 	*x = CancelReshardResponse{}
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1933,7 +2115,7 @@ func (x *CancelReshardResponse) String() string {
 func (*CancelReshardResponse) ProtoMessage() {}
 
 func (x *CancelReshardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_reshard_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1946,7 +2128,7 @@ func (x *CancelReshardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReshardResponse.ProtoReflect.Descriptor instead.
 func (*CancelReshardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_control_v1_reshard_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CancelReshardResponse) GetWorkflow() *workflowv1.Workflow {
@@ -1967,7 +2149,16 @@ var File_pelorus_control_v1_reshard_proto protoreflect.FileDescriptor
 
 const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\n" +
-	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\xb4\x01\n" +
+	" pelorus/control/v1/reshard.proto\x12\x12pelorus.control.v1\x1a\x1epelorus/change/v1/change.proto\x1a pelorus/control/v1/control.proto\x1a pelorus/reshard/v1/reshard.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\"pelorus/workflow/v1/workflow.proto\"\x9e\x01\n" +
+	"\x13WatchChangesRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
+	"\x06cursor\x18\x02 \x01(\tR\x06cursor\x126\n" +
+	"\x06tables\x18\x03 \x03(\v2\x1e.pelorus.change.v1.TableFilterR\x06tables\x12\x1b\n" +
+	"\tkey_range\x18\x04 \x01(\tR\bkeyRange\"\x88\x01\n" +
+	"\x14WatchChangesResponse\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\tR\x05shard\x12B\n" +
+	"\ftransactions\x18\x02 \x03(\v2\x1e.pelorus.change.v1.TransactionR\ftransactions\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\tR\x06cursor\"\xd0\x01\n" +
 	"\x18CreateMaterializeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x14\n" +
@@ -1976,7 +2167,8 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x0e\n" +
 	"\x02by\x18\x06 \x01(\tR\x02by\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\a \x01(\bR\tfullSpeed\"\x86\x01\n" +
+	"full_speed\x18\a \x01(\bR\tfullSpeed\x12\x1a\n" +
+	"\bpriority\x18\b \x01(\x05R\bpriority\"\x86\x01\n" +
 	"\x19CreateMaterializeResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"t\n" +
@@ -2013,7 +2205,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x04what\x18\x03 \x01(\tR\x04what\x12\x12\n" +
 	"\x04cure\x18\x04 \x01(\tR\x04cure\x12\x18\n" +
 	"\aremoved\x18\x05 \x01(\bR\aremoved\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xdd\x01\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xab\x02\n" +
 	"\x14CreateReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
@@ -2022,10 +2214,12 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02by\x18\x05 \x01(\tR\x02by\x12#\n" +
 	"\rearly_indexes\x18\x06 \x01(\bR\fearlyIndexes\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\a \x01(\bR\tfullSpeed\"\x82\x01\n" +
+	"full_speed\x18\a \x01(\bR\tfullSpeed\x120\n" +
+	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\"\x82\x01\n" +
 	"\x15CreateReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xc6\x01\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\x94\x02\n" +
 	"\x17CreateMoveTablesRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12\x16\n" +
@@ -2034,7 +2228,9 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02by\x18\x05 \x01(\tR\x02by\x12#\n" +
 	"\rearly_indexes\x18\x06 \x01(\bR\fearlyIndexes\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\a \x01(\bR\tfullSpeed\"\x85\x01\n" +
+	"full_speed\x18\a \x01(\bR\tfullSpeed\x120\n" +
+	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\"\x85\x01\n" +
 	"\x18CreateMoveTablesResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"#\n" +
@@ -2053,10 +2249,11 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\"Q\n" +
 	"\x14PauseReshardResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"6\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"j\n" +
 	"\x14ResumeReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"R\n" +
+	"\x02by\x18\x02 \x01(\tR\x02by\x122\n" +
+	"\x04args\x18\x03 \x01(\v2\x1e.pelorus.reshard.v1.ResumeArgsR\x04args\"R\n" +
 	"\x15ResumeReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"O\n" +
 	"\x14VerifyReshardRequest\x12\x0e\n" +
@@ -2097,7 +2294,7 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x02by\x18\x04 \x01(\tR\x02by\"\x82\x01\n" +
 	"\x15CancelReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
-	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps2\xb3\v\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps2\x98\f\n" +
 	"\x0eReshardService\x12d\n" +
 	"\rCreateReshard\x12(.pelorus.control.v1.CreateReshardRequest\x1a).pelorus.control.v1.CreateReshardResponse\x12m\n" +
 	"\x10CreateMoveTables\x12+.pelorus.control.v1.CreateMoveTablesRequest\x1a,.pelorus.control.v1.CreateMoveTablesResponse\x12[\n" +
@@ -2113,7 +2310,8 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x11CreateMaterialize\x12,.pelorus.control.v1.CreateMaterializeRequest\x1a-.pelorus.control.v1.CreateMaterializeResponse\x12g\n" +
 	"\x0eBackfillLookup\x12).pelorus.control.v1.BackfillLookupRequest\x1a*.pelorus.control.v1.BackfillLookupResponse\x12^\n" +
 	"\vListStreams\x12&.pelorus.control.v1.ListStreamsRequest\x1a'.pelorus.control.v1.ListStreamsResponse\x12d\n" +
-	"\rFindLeftovers\x12(.pelorus.control.v1.FindLeftoversRequest\x1a).pelorus.control.v1.FindLeftoversResponseB?Z=github.com/pelorusdb/pelorus/internal/api/controlv1;controlv1b\beditionsp\xe8\a"
+	"\rFindLeftovers\x12(.pelorus.control.v1.FindLeftoversRequest\x1a).pelorus.control.v1.FindLeftoversResponse\x12c\n" +
+	"\fWatchChanges\x12'.pelorus.control.v1.WatchChangesRequest\x1a(.pelorus.control.v1.WatchChangesResponse0\x01B?Z=github.com/pelorusdb/pelorus/internal/api/controlv1;controlv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_control_v1_reshard_proto_rawDescOnce sync.Once
@@ -2127,114 +2325,127 @@ func file_pelorus_control_v1_reshard_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_reshard_proto_rawDescData
 }
 
-var file_pelorus_control_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_pelorus_control_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_pelorus_control_v1_reshard_proto_goTypes = []any{
-	(*CreateMaterializeRequest)(nil),  // 0: pelorus.control.v1.CreateMaterializeRequest
-	(*CreateMaterializeResponse)(nil), // 1: pelorus.control.v1.CreateMaterializeResponse
-	(*BackfillLookupRequest)(nil),     // 2: pelorus.control.v1.BackfillLookupRequest
-	(*BackfillLookupResponse)(nil),    // 3: pelorus.control.v1.BackfillLookupResponse
-	(*ListStreamsRequest)(nil),        // 4: pelorus.control.v1.ListStreamsRequest
-	(*ListStreamsResponse)(nil),       // 5: pelorus.control.v1.ListStreamsResponse
-	(*WorkflowStream)(nil),            // 6: pelorus.control.v1.WorkflowStream
-	(*TargetStream)(nil),              // 7: pelorus.control.v1.TargetStream
-	(*FindLeftoversRequest)(nil),      // 8: pelorus.control.v1.FindLeftoversRequest
-	(*FindLeftoversResponse)(nil),     // 9: pelorus.control.v1.FindLeftoversResponse
-	(*Leftover)(nil),                  // 10: pelorus.control.v1.Leftover
-	(*CreateReshardRequest)(nil),      // 11: pelorus.control.v1.CreateReshardRequest
-	(*CreateReshardResponse)(nil),     // 12: pelorus.control.v1.CreateReshardResponse
-	(*CreateMoveTablesRequest)(nil),   // 13: pelorus.control.v1.CreateMoveTablesRequest
-	(*CreateMoveTablesResponse)(nil),  // 14: pelorus.control.v1.CreateMoveTablesResponse
-	(*GetReshardRequest)(nil),         // 15: pelorus.control.v1.GetReshardRequest
-	(*GetReshardResponse)(nil),        // 16: pelorus.control.v1.GetReshardResponse
-	(*ShardStream)(nil),               // 17: pelorus.control.v1.ShardStream
-	(*PauseReshardRequest)(nil),       // 18: pelorus.control.v1.PauseReshardRequest
-	(*PauseReshardResponse)(nil),      // 19: pelorus.control.v1.PauseReshardResponse
-	(*ResumeReshardRequest)(nil),      // 20: pelorus.control.v1.ResumeReshardRequest
-	(*ResumeReshardResponse)(nil),     // 21: pelorus.control.v1.ResumeReshardResponse
-	(*VerifyReshardRequest)(nil),      // 22: pelorus.control.v1.VerifyReshardRequest
-	(*VerifyReshardResponse)(nil),     // 23: pelorus.control.v1.VerifyReshardResponse
-	(*SwitchTrafficRequest)(nil),      // 24: pelorus.control.v1.SwitchTrafficRequest
-	(*SwitchTrafficResponse)(nil),     // 25: pelorus.control.v1.SwitchTrafficResponse
-	(*ReverseTrafficRequest)(nil),     // 26: pelorus.control.v1.ReverseTrafficRequest
-	(*ReverseTrafficResponse)(nil),    // 27: pelorus.control.v1.ReverseTrafficResponse
-	(*CompleteReshardRequest)(nil),    // 28: pelorus.control.v1.CompleteReshardRequest
-	(*CompleteReshardResponse)(nil),   // 29: pelorus.control.v1.CompleteReshardResponse
-	(*CancelReshardRequest)(nil),      // 30: pelorus.control.v1.CancelReshardRequest
-	(*CancelReshardResponse)(nil),     // 31: pelorus.control.v1.CancelReshardResponse
-	(*workflowv1.Workflow)(nil),       // 32: pelorus.workflow.v1.Workflow
-	(*Step)(nil),                      // 33: pelorus.control.v1.Step
-	(*reshardv1.Movement)(nil),        // 34: pelorus.reshard.v1.Movement
-	(*tabletv1.StreamStatus)(nil),     // 35: pelorus.tablet.v1.StreamStatus
-	(*reshardv1.SwitchArgs)(nil),      // 36: pelorus.reshard.v1.SwitchArgs
-	(*reshardv1.CompleteArgs)(nil),    // 37: pelorus.reshard.v1.CompleteArgs
-	(*reshardv1.CancelArgs)(nil),      // 38: pelorus.reshard.v1.CancelArgs
+	(*WatchChangesRequest)(nil),       // 0: pelorus.control.v1.WatchChangesRequest
+	(*WatchChangesResponse)(nil),      // 1: pelorus.control.v1.WatchChangesResponse
+	(*CreateMaterializeRequest)(nil),  // 2: pelorus.control.v1.CreateMaterializeRequest
+	(*CreateMaterializeResponse)(nil), // 3: pelorus.control.v1.CreateMaterializeResponse
+	(*BackfillLookupRequest)(nil),     // 4: pelorus.control.v1.BackfillLookupRequest
+	(*BackfillLookupResponse)(nil),    // 5: pelorus.control.v1.BackfillLookupResponse
+	(*ListStreamsRequest)(nil),        // 6: pelorus.control.v1.ListStreamsRequest
+	(*ListStreamsResponse)(nil),       // 7: pelorus.control.v1.ListStreamsResponse
+	(*WorkflowStream)(nil),            // 8: pelorus.control.v1.WorkflowStream
+	(*TargetStream)(nil),              // 9: pelorus.control.v1.TargetStream
+	(*FindLeftoversRequest)(nil),      // 10: pelorus.control.v1.FindLeftoversRequest
+	(*FindLeftoversResponse)(nil),     // 11: pelorus.control.v1.FindLeftoversResponse
+	(*Leftover)(nil),                  // 12: pelorus.control.v1.Leftover
+	(*CreateReshardRequest)(nil),      // 13: pelorus.control.v1.CreateReshardRequest
+	(*CreateReshardResponse)(nil),     // 14: pelorus.control.v1.CreateReshardResponse
+	(*CreateMoveTablesRequest)(nil),   // 15: pelorus.control.v1.CreateMoveTablesRequest
+	(*CreateMoveTablesResponse)(nil),  // 16: pelorus.control.v1.CreateMoveTablesResponse
+	(*GetReshardRequest)(nil),         // 17: pelorus.control.v1.GetReshardRequest
+	(*GetReshardResponse)(nil),        // 18: pelorus.control.v1.GetReshardResponse
+	(*ShardStream)(nil),               // 19: pelorus.control.v1.ShardStream
+	(*PauseReshardRequest)(nil),       // 20: pelorus.control.v1.PauseReshardRequest
+	(*PauseReshardResponse)(nil),      // 21: pelorus.control.v1.PauseReshardResponse
+	(*ResumeReshardRequest)(nil),      // 22: pelorus.control.v1.ResumeReshardRequest
+	(*ResumeReshardResponse)(nil),     // 23: pelorus.control.v1.ResumeReshardResponse
+	(*VerifyReshardRequest)(nil),      // 24: pelorus.control.v1.VerifyReshardRequest
+	(*VerifyReshardResponse)(nil),     // 25: pelorus.control.v1.VerifyReshardResponse
+	(*SwitchTrafficRequest)(nil),      // 26: pelorus.control.v1.SwitchTrafficRequest
+	(*SwitchTrafficResponse)(nil),     // 27: pelorus.control.v1.SwitchTrafficResponse
+	(*ReverseTrafficRequest)(nil),     // 28: pelorus.control.v1.ReverseTrafficRequest
+	(*ReverseTrafficResponse)(nil),    // 29: pelorus.control.v1.ReverseTrafficResponse
+	(*CompleteReshardRequest)(nil),    // 30: pelorus.control.v1.CompleteReshardRequest
+	(*CompleteReshardResponse)(nil),   // 31: pelorus.control.v1.CompleteReshardResponse
+	(*CancelReshardRequest)(nil),      // 32: pelorus.control.v1.CancelReshardRequest
+	(*CancelReshardResponse)(nil),     // 33: pelorus.control.v1.CancelReshardResponse
+	(*changev1.TableFilter)(nil),      // 34: pelorus.change.v1.TableFilter
+	(*changev1.Transaction)(nil),      // 35: pelorus.change.v1.Transaction
+	(*workflowv1.Workflow)(nil),       // 36: pelorus.workflow.v1.Workflow
+	(*Step)(nil),                      // 37: pelorus.control.v1.Step
+	(reshardv1.OnDdl)(0),              // 38: pelorus.reshard.v1.OnDdl
+	(*reshardv1.Movement)(nil),        // 39: pelorus.reshard.v1.Movement
+	(*tabletv1.StreamStatus)(nil),     // 40: pelorus.tablet.v1.StreamStatus
+	(*reshardv1.ResumeArgs)(nil),      // 41: pelorus.reshard.v1.ResumeArgs
+	(*reshardv1.SwitchArgs)(nil),      // 42: pelorus.reshard.v1.SwitchArgs
+	(*reshardv1.CompleteArgs)(nil),    // 43: pelorus.reshard.v1.CompleteArgs
+	(*reshardv1.CancelArgs)(nil),      // 44: pelorus.reshard.v1.CancelArgs
 }
 var file_pelorus_control_v1_reshard_proto_depIdxs = []int32{
-	32, // 0: pelorus.control.v1.CreateMaterializeResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 1: pelorus.control.v1.CreateMaterializeResponse.steps:type_name -> pelorus.control.v1.Step
-	32, // 2: pelorus.control.v1.BackfillLookupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 3: pelorus.control.v1.BackfillLookupResponse.steps:type_name -> pelorus.control.v1.Step
-	6,  // 4: pelorus.control.v1.ListStreamsResponse.streams:type_name -> pelorus.control.v1.WorkflowStream
-	17, // 5: pelorus.control.v1.WorkflowStream.source:type_name -> pelorus.control.v1.ShardStream
-	7,  // 6: pelorus.control.v1.WorkflowStream.targets:type_name -> pelorus.control.v1.TargetStream
-	10, // 7: pelorus.control.v1.FindLeftoversResponse.leftovers:type_name -> pelorus.control.v1.Leftover
-	32, // 8: pelorus.control.v1.CreateReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 9: pelorus.control.v1.CreateReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	32, // 10: pelorus.control.v1.CreateMoveTablesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 11: pelorus.control.v1.CreateMoveTablesResponse.steps:type_name -> pelorus.control.v1.Step
-	32, // 12: pelorus.control.v1.GetReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	34, // 13: pelorus.control.v1.GetReshardResponse.movement:type_name -> pelorus.reshard.v1.Movement
-	17, // 14: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
-	35, // 15: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
-	32, // 16: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	32, // 17: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	32, // 18: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 19: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 20: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	32, // 21: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 22: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 23: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	32, // 24: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 25: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	37, // 26: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
-	32, // 27: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 28: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	38, // 29: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
-	32, // 30: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	33, // 31: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	11, // 32: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
-	13, // 33: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
-	15, // 34: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
-	18, // 35: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
-	20, // 36: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
-	22, // 37: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
-	24, // 38: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
-	26, // 39: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
-	28, // 40: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
-	30, // 41: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
-	0,  // 42: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
-	2,  // 43: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
-	4,  // 44: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
-	8,  // 45: pelorus.control.v1.ReshardService.FindLeftovers:input_type -> pelorus.control.v1.FindLeftoversRequest
-	12, // 46: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
-	14, // 47: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
-	16, // 48: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
-	19, // 49: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
-	21, // 50: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
-	23, // 51: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
-	25, // 52: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
-	27, // 53: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
-	29, // 54: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
-	31, // 55: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
-	1,  // 56: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
-	3,  // 57: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
-	5,  // 58: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
-	9,  // 59: pelorus.control.v1.ReshardService.FindLeftovers:output_type -> pelorus.control.v1.FindLeftoversResponse
-	46, // [46:60] is the sub-list for method output_type
-	32, // [32:46] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	34, // 0: pelorus.control.v1.WatchChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
+	35, // 1: pelorus.control.v1.WatchChangesResponse.transactions:type_name -> pelorus.change.v1.Transaction
+	36, // 2: pelorus.control.v1.CreateMaterializeResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 3: pelorus.control.v1.CreateMaterializeResponse.steps:type_name -> pelorus.control.v1.Step
+	36, // 4: pelorus.control.v1.BackfillLookupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 5: pelorus.control.v1.BackfillLookupResponse.steps:type_name -> pelorus.control.v1.Step
+	8,  // 6: pelorus.control.v1.ListStreamsResponse.streams:type_name -> pelorus.control.v1.WorkflowStream
+	19, // 7: pelorus.control.v1.WorkflowStream.source:type_name -> pelorus.control.v1.ShardStream
+	9,  // 8: pelorus.control.v1.WorkflowStream.targets:type_name -> pelorus.control.v1.TargetStream
+	12, // 9: pelorus.control.v1.FindLeftoversResponse.leftovers:type_name -> pelorus.control.v1.Leftover
+	38, // 10: pelorus.control.v1.CreateReshardRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	36, // 11: pelorus.control.v1.CreateReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 12: pelorus.control.v1.CreateReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	38, // 13: pelorus.control.v1.CreateMoveTablesRequest.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	36, // 14: pelorus.control.v1.CreateMoveTablesResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 15: pelorus.control.v1.CreateMoveTablesResponse.steps:type_name -> pelorus.control.v1.Step
+	36, // 16: pelorus.control.v1.GetReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	39, // 17: pelorus.control.v1.GetReshardResponse.movement:type_name -> pelorus.reshard.v1.Movement
+	19, // 18: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
+	40, // 19: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
+	36, // 20: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	41, // 21: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
+	36, // 22: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	36, // 23: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 24: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 25: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 26: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 27: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 28: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 29: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 30: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	43, // 31: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
+	36, // 32: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 33: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	44, // 34: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
+	36, // 35: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 36: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	13, // 37: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
+	15, // 38: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
+	17, // 39: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
+	20, // 40: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
+	22, // 41: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
+	24, // 42: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
+	26, // 43: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
+	28, // 44: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
+	30, // 45: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
+	32, // 46: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
+	2,  // 47: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
+	4,  // 48: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
+	6,  // 49: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
+	10, // 50: pelorus.control.v1.ReshardService.FindLeftovers:input_type -> pelorus.control.v1.FindLeftoversRequest
+	0,  // 51: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
+	14, // 52: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
+	16, // 53: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
+	18, // 54: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
+	21, // 55: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
+	23, // 56: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
+	25, // 57: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
+	27, // 58: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
+	29, // 59: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
+	31, // 60: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
+	33, // 61: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
+	3,  // 62: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
+	5,  // 63: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
+	7,  // 64: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
+	11, // 65: pelorus.control.v1.ReshardService.FindLeftovers:output_type -> pelorus.control.v1.FindLeftoversResponse
+	1,  // 66: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
+	52, // [52:67] is the sub-list for method output_type
+	37, // [37:52] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_reshard_proto_init() }
@@ -2249,7 +2460,7 @@ func file_pelorus_control_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_reshard_proto_rawDesc), len(file_pelorus_control_v1_reshard_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   32,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// OnDdl is what a stream does when a moved table is altered or truncated on its source. Absent is ON_DDL_STOP.
+type OnDdl int32
+
+const (
+	OnDdl_ON_DDL_UNSPECIFIED OnDdl = 0
+	// ON_DDL_STOP: it stands still before the statement.
+	OnDdl_ON_DDL_STOP OnDdl = 1
+	// ON_DDL_APPLY: it runs the statement on its targets, at the same place among the changes.
+	OnDdl_ON_DDL_APPLY OnDdl = 2
+	// ON_DDL_IGNORE: it passes over the statement, and goes on as long as the rows fit the targets' tables.
+	OnDdl_ON_DDL_IGNORE OnDdl = 3
+)
+
+// Enum value maps for OnDdl.
+var (
+	OnDdl_name = map[int32]string{
+		0: "ON_DDL_UNSPECIFIED",
+		1: "ON_DDL_STOP",
+		2: "ON_DDL_APPLY",
+		3: "ON_DDL_IGNORE",
+	}
+	OnDdl_value = map[string]int32{
+		"ON_DDL_UNSPECIFIED": 0,
+		"ON_DDL_STOP":        1,
+		"ON_DDL_APPLY":       2,
+		"ON_DDL_IGNORE":      3,
+	}
+)
+
+func (x OnDdl) Enum() *OnDdl {
+	p := new(OnDdl)
+	*p = x
+	return p
+}
+
+func (x OnDdl) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OnDdl) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_reshard_v1_reshard_proto_enumTypes[0].Descriptor()
+}
+
+func (OnDdl) Type() protoreflect.EnumType {
+	return &file_pelorus_reshard_v1_reshard_proto_enumTypes[0]
+}
+
+func (x OnDdl) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OnDdl.Descriptor instead.
+func (OnDdl) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{0}
+}
+
 // MovementState is what is done with the rows of a movement.
 type MovementState int32
 
@@ -65,11 +121,11 @@ func (x MovementState) String() string {
 }
 
 func (MovementState) Descriptor() protoreflect.EnumDescriptor {
-	return file_pelorus_reshard_v1_reshard_proto_enumTypes[0].Descriptor()
+	return file_pelorus_reshard_v1_reshard_proto_enumTypes[1].Descriptor()
 }
 
 func (MovementState) Type() protoreflect.EnumType {
-	return &file_pelorus_reshard_v1_reshard_proto_enumTypes[0]
+	return &file_pelorus_reshard_v1_reshard_proto_enumTypes[1]
 }
 
 func (x MovementState) Number() protoreflect.EnumNumber {
@@ -78,7 +134,7 @@ func (x MovementState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MovementState.Descriptor instead.
 func (MovementState) EnumDescriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{0}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{1}
 }
 
 // VerifySpec is the spec of a workflow that compares the tables of each replica with those of its primary, and looks whether rows are on the
@@ -163,7 +219,10 @@ type ReshardSpec struct {
 	// early_indexes keeps the target shards' indexes up to date with each copied row, instead of making them when all are there.
 	EarlyIndexes *bool `protobuf:"varint,4,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
 	// full_speed copies without leaving room for whatever else the servers do.
-	FullSpeed     *bool `protobuf:"varint,5,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	FullSpeed *bool  `protobuf:"varint,5,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	OnDdl     *OnDdl `protobuf:"varint,6,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	// priority says who goes first where several copy from or to one shard: the higher one. Absent is 0.
+	Priority      *int32 `protobuf:"varint,7,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -233,6 +292,20 @@ func (x *ReshardSpec) GetFullSpeed() bool {
 	return false
 }
 
+func (x *ReshardSpec) GetOnDdl() OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return OnDdl_ON_DDL_UNSPECIFIED
+}
+
+func (x *ReshardSpec) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 // MoveTablesSpec is the spec of a workflow that gives tables of one keyspace to another.
 type MoveTablesSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -244,9 +317,11 @@ type MoveTablesSpec struct {
 	TargetShards []string `protobuf:"bytes,4,rep,name=target_shards,json=targetShards" json:"target_shards,omitempty"`
 	// tables are all of the source's if empty.
 	Tables []string `protobuf:"bytes,5,rep,name=tables" json:"tables,omitempty"`
-	// early_indexes and full_speed are as in ReshardSpec.
-	EarlyIndexes  *bool `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
-	FullSpeed     *bool `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	// The rest is as in ReshardSpec.
+	EarlyIndexes  *bool  `protobuf:"varint,6,opt,name=early_indexes,json=earlyIndexes" json:"early_indexes,omitempty"`
+	FullSpeed     *bool  `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	OnDdl         *OnDdl `protobuf:"varint,8,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority      *int32 `protobuf:"varint,9,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -330,6 +405,20 @@ func (x *MoveTablesSpec) GetFullSpeed() bool {
 	return false
 }
 
+func (x *MoveTablesSpec) GetOnDdl() OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return OnDdl_ON_DDL_UNSPECIFIED
+}
+
+func (x *MoveTablesSpec) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 // MaterializeSpec is the spec of a workflow that keeps a table up to date with what a query, or all rows, of another keyspace's table have.
 type MaterializeSpec struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -343,6 +432,7 @@ type MaterializeSpec struct {
 	// into is the table that is made in target.
 	Into          *string `protobuf:"bytes,6,opt,name=into" json:"into,omitempty"`
 	FullSpeed     *bool   `protobuf:"varint,7,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	Priority      *int32  `protobuf:"varint,8,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -424,6 +514,13 @@ func (x *MaterializeSpec) GetFullSpeed() bool {
 		return *x.FullSpeed
 	}
 	return false
+}
+
+func (x *MaterializeSpec) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
 }
 
 // BackfillSpec is the spec of a workflow that fills the table of a lookup vindex with what is there already, and then lets it be used.
@@ -552,6 +649,52 @@ func (x *SwitchArgs) GetForceUnreachable() bool {
 	return false
 }
 
+// ResumeArgs are for the operation that lets streams go on.
+type ResumeArgs struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// on_ddl takes the place of the one that was said before, if it is present.
+	OnDdl         *OnDdl `protobuf:"varint,1,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResumeArgs) Reset() {
+	*x = ResumeArgs{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResumeArgs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResumeArgs) ProtoMessage() {}
+
+func (x *ResumeArgs) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResumeArgs.ProtoReflect.Descriptor instead.
+func (*ResumeArgs) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ResumeArgs) GetOnDdl() OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return OnDdl_ON_DDL_UNSPECIFIED
+}
+
 // CompleteArgs are for the operation that makes a switch final.
 type CompleteArgs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -569,7 +712,7 @@ type CompleteArgs struct {
 
 func (x *CompleteArgs) Reset() {
 	*x = CompleteArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +724,7 @@ func (x *CompleteArgs) String() string {
 func (*CompleteArgs) ProtoMessage() {}
 
 func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[6]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,7 +737,7 @@ func (x *CompleteArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteArgs.ProtoReflect.Descriptor instead.
 func (*CompleteArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CompleteArgs) GetKeepData() bool {
@@ -640,7 +783,7 @@ type CancelArgs struct {
 
 func (x *CancelArgs) Reset() {
 	*x = CancelArgs{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -652,7 +795,7 @@ func (x *CancelArgs) String() string {
 func (*CancelArgs) ProtoMessage() {}
 
 func (x *CancelArgs) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[7]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -665,7 +808,7 @@ func (x *CancelArgs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelArgs.ProtoReflect.Descriptor instead.
 func (*CancelArgs) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CancelArgs) GetKeepData() bool {
@@ -703,15 +846,17 @@ type Movement struct {
 	Targets []*MovementEnd `protobuf:"bytes,5,rep,name=targets" json:"targets,omitempty"`
 	Tables  []*MovedTable  `protobuf:"bytes,6,rep,name=tables" json:"tables,omitempty"`
 	Debts   []*Debt        `protobuf:"bytes,7,rep,name=debts" json:"debts,omitempty"`
-	// full_speed is that of the spec.
-	FullSpeed     *bool `protobuf:"varint,8,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	// full_speed, on_ddl and priority begin as those of the spec.
+	FullSpeed     *bool  `protobuf:"varint,8,opt,name=full_speed,json=fullSpeed" json:"full_speed,omitempty"`
+	OnDdl         *OnDdl `protobuf:"varint,9,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority      *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Movement) Reset() {
 	*x = Movement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +868,7 @@ func (x *Movement) String() string {
 func (*Movement) ProtoMessage() {}
 
 func (x *Movement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[8]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +881,7 @@ func (x *Movement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Movement.ProtoReflect.Descriptor instead.
 func (*Movement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Movement) GetWorkflow() string {
@@ -795,6 +940,20 @@ func (x *Movement) GetFullSpeed() bool {
 	return false
 }
 
+func (x *Movement) GetOnDdl() OnDdl {
+	if x != nil && x.OnDdl != nil {
+		return *x.OnDdl
+	}
+	return OnDdl_ON_DDL_UNSPECIFIED
+}
+
+func (x *Movement) GetPriority() int32 {
+	if x != nil && x.Priority != nil {
+		return *x.Priority
+	}
+	return 0
+}
+
 // MovementEnd is a shard, and the database on its servers.
 type MovementEnd struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -809,7 +968,7 @@ type MovementEnd struct {
 
 func (x *MovementEnd) Reset() {
 	*x = MovementEnd{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -821,7 +980,7 @@ func (x *MovementEnd) String() string {
 func (*MovementEnd) ProtoMessage() {}
 
 func (x *MovementEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[9]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -834,7 +993,7 @@ func (x *MovementEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovementEnd.ProtoReflect.Descriptor instead.
 func (*MovementEnd) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MovementEnd) GetKeyspace() string {
@@ -884,7 +1043,7 @@ type MovedTable struct {
 
 func (x *MovedTable) Reset() {
 	*x = MovedTable{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -896,7 +1055,7 @@ func (x *MovedTable) String() string {
 func (*MovedTable) ProtoMessage() {}
 
 func (x *MovedTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[10]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -909,7 +1068,7 @@ func (x *MovedTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MovedTable.ProtoReflect.Descriptor instead.
 func (*MovedTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MovedTable) GetName() string {
@@ -959,7 +1118,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1130,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[11]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1143,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1027,7 +1186,7 @@ type Debt struct {
 
 func (x *Debt) Reset() {
 	*x = Debt{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1198,7 @@ func (x *Debt) String() string {
 func (*Debt) ProtoMessage() {}
 
 func (x *Debt) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1211,7 @@ func (x *Debt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Debt.ProtoReflect.Descriptor instead.
 func (*Debt) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Debt) GetKeyspace() string {
@@ -1114,14 +1273,16 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\tR\x06shards\x12\x16\n" +
 	"\x06tables\x18\x03 \x03(\tR\x06tables\x12/\n" +
-	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\xb7\x01\n" +
+	"\x05every\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05every\"\x85\x02\n" +
 	"\vReshardSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
 	"\rtarget_shards\x18\x03 \x03(\tR\ftargetShards\x12#\n" +
 	"\rearly_indexes\x18\x04 \x01(\bR\fearlyIndexes\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\x05 \x01(\bR\tfullSpeed\"\xe6\x01\n" +
+	"full_speed\x18\x05 \x01(\bR\tfullSpeed\x120\n" +
+	"\x06on_ddl\x18\x06 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
+	"\bpriority\x18\a \x01(\x05R\bpriority\"\xb4\x02\n" +
 	"\x0eMoveTablesSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
@@ -1130,7 +1291,9 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x06tables\x18\x05 \x03(\tR\x06tables\x12#\n" +
 	"\rearly_indexes\x18\x06 \x01(\bR\fearlyIndexes\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\a \x01(\bR\tfullSpeed\"\xd4\x01\n" +
+	"full_speed\x18\a \x01(\bR\tfullSpeed\x120\n" +
+	"\x06on_ddl\x18\b \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
+	"\bpriority\x18\t \x01(\x05R\bpriority\"\xf0\x01\n" +
 	"\x0fMaterializeSpec\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12#\n" +
@@ -1139,7 +1302,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x05query\x18\x05 \x01(\tR\x05query\x12\x12\n" +
 	"\x04into\x18\x06 \x01(\tR\x04into\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\a \x01(\bR\tfullSpeed\"B\n" +
+	"full_speed\x18\a \x01(\bR\tfullSpeed\x12\x1a\n" +
+	"\bpriority\x18\b \x01(\x05R\bpriority\"B\n" +
 	"\fBackfillSpec\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x16\n" +
 	"\x06vindex\x18\x02 \x01(\tR\x06vindex\"\xa3\x01\n" +
@@ -1150,7 +1314,10 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\n" +
 	"unverified\x18\x03 \x01(\bR\n" +
 	"unverified\x12+\n" +
-	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\"\xab\x01\n" +
+	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\">\n" +
+	"\n" +
+	"ResumeArgs\x120\n" +
+	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xab\x01\n" +
 	"\fCompleteArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12#\n" +
 	"\rremove_shards\x18\x02 \x01(\bR\fremoveShards\x12+\n" +
@@ -1160,7 +1327,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xee\x02\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xbc\x03\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x10\n" +
@@ -1170,7 +1337,10 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x06tables\x18\x06 \x03(\v2\x1e.pelorus.reshard.v1.MovedTableR\x06tables\x12.\n" +
 	"\x05debts\x18\a \x03(\v2\x18.pelorus.reshard.v1.DebtR\x05debts\x12\x1d\n" +
 	"\n" +
-	"full_speed\x18\b \x01(\bR\tfullSpeed\"o\n" +
+	"full_speed\x18\b \x01(\bR\tfullSpeed\x120\n" +
+	"\x06on_ddl\x18\t \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
+	"\bpriority\x18\n" +
+	" \x01(\x05R\bpriority\"o\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
@@ -1199,7 +1369,12 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x04drop\x18\x04 \x03(\tR\x04drop\x12\x14\n" +
 	"\x05empty\x18\x05 \x03(\tR\x05empty\x120\n" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
-	"\x05index\x18\a \x03(\tR\x05index*\x80\x01\n" +
+	"\x05index\x18\a \x03(\tR\x05index*U\n" +
+	"\x05OnDdl\x12\x16\n" +
+	"\x12ON_DDL_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vON_DDL_STOP\x10\x01\x12\x10\n" +
+	"\fON_DDL_APPLY\x10\x02\x12\x11\n" +
+	"\rON_DDL_IGNORE\x10\x03*\x80\x01\n" +
 	"\rMovementState\x12\x1e\n" +
 	"\x1aMOVEMENT_STATE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16MOVEMENT_STATE_STOPPED\x10\x01\x12\x1a\n" +
@@ -1218,44 +1393,50 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 	return file_pelorus_reshard_v1_reshard_proto_rawDescData
 }
 
-var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
-	(MovementState)(0),            // 0: pelorus.reshard.v1.MovementState
-	(*VerifySpec)(nil),            // 1: pelorus.reshard.v1.VerifySpec
-	(*ReshardSpec)(nil),           // 2: pelorus.reshard.v1.ReshardSpec
-	(*MoveTablesSpec)(nil),        // 3: pelorus.reshard.v1.MoveTablesSpec
-	(*MaterializeSpec)(nil),       // 4: pelorus.reshard.v1.MaterializeSpec
-	(*BackfillSpec)(nil),          // 5: pelorus.reshard.v1.BackfillSpec
-	(*SwitchArgs)(nil),            // 6: pelorus.reshard.v1.SwitchArgs
-	(*CompleteArgs)(nil),          // 7: pelorus.reshard.v1.CompleteArgs
-	(*CancelArgs)(nil),            // 8: pelorus.reshard.v1.CancelArgs
-	(*Movement)(nil),              // 9: pelorus.reshard.v1.Movement
-	(*MovementEnd)(nil),           // 10: pelorus.reshard.v1.MovementEnd
-	(*MovedTable)(nil),            // 11: pelorus.reshard.v1.MovedTable
-	(*Placement)(nil),             // 12: pelorus.reshard.v1.Placement
-	(*Debt)(nil),                  // 13: pelorus.reshard.v1.Debt
-	nil,                           // 14: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 15: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
+	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
+	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
+	(*VerifySpec)(nil),            // 2: pelorus.reshard.v1.VerifySpec
+	(*ReshardSpec)(nil),           // 3: pelorus.reshard.v1.ReshardSpec
+	(*MoveTablesSpec)(nil),        // 4: pelorus.reshard.v1.MoveTablesSpec
+	(*MaterializeSpec)(nil),       // 5: pelorus.reshard.v1.MaterializeSpec
+	(*BackfillSpec)(nil),          // 6: pelorus.reshard.v1.BackfillSpec
+	(*SwitchArgs)(nil),            // 7: pelorus.reshard.v1.SwitchArgs
+	(*ResumeArgs)(nil),            // 8: pelorus.reshard.v1.ResumeArgs
+	(*CompleteArgs)(nil),          // 9: pelorus.reshard.v1.CompleteArgs
+	(*CancelArgs)(nil),            // 10: pelorus.reshard.v1.CancelArgs
+	(*Movement)(nil),              // 11: pelorus.reshard.v1.Movement
+	(*MovementEnd)(nil),           // 12: pelorus.reshard.v1.MovementEnd
+	(*MovedTable)(nil),            // 13: pelorus.reshard.v1.MovedTable
+	(*Placement)(nil),             // 14: pelorus.reshard.v1.Placement
+	(*Debt)(nil),                  // 15: pelorus.reshard.v1.Debt
+	nil,                           // 16: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	15, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
-	15, // 1: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
-	0,  // 2: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
-	10, // 3: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
-	10, // 4: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
-	11, // 5: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	13, // 6: pelorus.reshard.v1.Movement.debts:type_name -> pelorus.reshard.v1.Debt
-	12, // 7: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	12, // 8: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	14, // 9: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	16, // 10: pelorus.reshard.v1.Debt.since:type_name -> google.protobuf.Timestamp
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	17, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	17, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
+	12, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
+	12, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
+	13, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
+	15, // 9: pelorus.reshard.v1.Movement.debts:type_name -> pelorus.reshard.v1.Debt
+	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
+	14, // 11: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	14, // 12: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	16, // 13: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	18, // 14: pelorus.reshard.v1.Debt.since:type_name -> google.protobuf.Timestamp
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }
@@ -1268,8 +1449,8 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   14,
+			NumEnums:      2,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

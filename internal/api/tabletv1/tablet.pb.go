@@ -1072,7 +1072,7 @@ type StreamStatus struct {
 	RowsPerSecond  *float64 `protobuf:"fixed64,13,opt,name=rows_per_second,json=rowsPerSecond" json:"rows_per_second,omitempty"`
 	// indexing says that all rows are there, and the targets make their indexes.
 	Indexing *bool `protobuf:"varint,14,opt,name=indexing" json:"indexing,omitempty"`
-	// waits_for is whom the copy leaves room for; absent if it goes at full speed.
+	// waits_for is what the stream waits for, such as other work that it leaves room for; absent if it goes at full speed.
 	WaitsFor      *string `protobuf:"bytes,15,opt,name=waits_for,json=waitsFor" json:"waits_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -33,9 +33,7 @@ func (c *Console) Control() *Client {
 	}
 	opt := connect.WithInterceptors(connect.UnaryInterceptorFunc(func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			if token := EnvOr("PELORUS_TOKEN", ""); c.Token != "" || token != "" { // it is no default of the flag, which help would print
-				req.Header().Set("Authorization", "Bearer "+cmp.Or(c.Token, token))
-			}
+			c.Authorise(req.Header())
 			return next(ctx, req)
 		}
 	}))
@@ -45,6 +43,13 @@ func (c *Console) Control() *Client {
 		Shards: controlv1connect.NewShardServiceClient(h, base, opt), Fleet: controlv1connect.NewFleetServiceClient(h, base, opt),
 		Users: controlv1connect.NewUserServiceClient(h, base, opt), Workflows: controlv1connect.NewWorkflowServiceClient(h, base, opt),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, opt), Reshards: controlv1connect.NewReshardServiceClient(h, base, opt),
+	}
+}
+
+// Authorise adds the token to a request, if there is one. Calls that are answered once get it by themselves.
+func (c *Console) Authorise(h http.Header) {
+	if token := cmp.Or(c.Token, EnvOr("PELORUS_TOKEN", "")); token != "" { // it is no default of the flag, which help would print
+		h.Set("Authorization", "Bearer "+token)
 	}
 }
 

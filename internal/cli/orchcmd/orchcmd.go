@@ -18,6 +18,6 @@ func Commands(c *console.Console) []*cobra.Command {
 	a := &commands{c}
 	return []*cobra.Command{
 		a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(), a.topCommand(), a.verifyCommand(),
-		a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(), a.backfillCommand(),
+		a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(), a.backfillCommand(), a.changesCommand(),
 	}
 }

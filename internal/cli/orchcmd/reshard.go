@@ -53,7 +53,7 @@ func (a *commands) materializeCommand() *cobra.Command {
 
 func (a *commands) materializeCreate() *cobra.Command {
 	var source, query, into string
-	var fast bool
+	var how copying
 	var want wish
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE", Short: "Begin to keep a table of this keyspace up to date", Args: console.ExactArgs("KEYSPACE.NAME"),
@@ -61,7 +61,7 @@ func (a *commands) materializeCreate() *cobra.Command {
 			if source == "" || query == "" || into == "" {
 				return console.Usagef("say what to keep where: --source, --query and --into")
 			}
-			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &want.dryRun, By: proto.String(console.User()), FullSpeed: &fast}
+			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &want.dryRun, By: proto.String(console.User()), FullSpeed: &how.fast, Priority: &how.priority}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
 			if err != nil {
 				return err
@@ -73,7 +73,7 @@ func (a *commands) materializeCreate() *cobra.Command {
 	cmd.Flags().StringVar(&source, "source", "", "the keyspace that has the rows")
 	cmd.Flags().StringVar(&query, "query", "", "SELECT from one table of it, with or without GROUP BY")
 	cmd.Flags().StringVar(&into, "into", "", "the table that is made for the result")
-	cmd.Flags().BoolVar(&fast, "full-speed", false, "leave no room for whatever else the servers do")
+	how.speedFlags(cmd)
 	want.flags(cmd, "until all rows are there")
 	return cmd
 }
@@ -112,7 +112,7 @@ func (a *commands) recorded(cmd *cobra.Command, want wish, res proto.Message, w 
 
 func (a *commands) reshardCreate() *cobra.Command {
 	var sources, targets []string
-	var early, fast bool
+	var how copying
 	var want wish
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE.NAME --source-shards A,B --target-shards C,D", Short: "Begin to copy rows from shards that serve to shards that do not", Args: console.ExactArgs("KEYSPACE.NAME"),
@@ -120,7 +120,8 @@ func (a *commands) reshardCreate() *cobra.Command {
 			if len(sources) == 0 || len(targets) == 0 {
 				return console.Usagef("say which shards: --source-shards and --target-shards")
 			}
-			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &want.dryRun, By: proto.String(console.User()), EarlyIndexes: &early, FullSpeed: &fast}
+			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &want.dryRun, By: proto.String(console.User()),
+				EarlyIndexes: &how.early, FullSpeed: &how.fast, Priority: &how.priority, OnDdl: how.onDDL.said}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
 			if err != nil {
 				return err
@@ -131,7 +132,7 @@ func (a *commands) reshardCreate() *cobra.Command {
 	a.JSONFlag(cmd)
 	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "shards that serve, whose rows are moved")
 	cmd.Flags().StringSliceVar(&targets, "target-shards", nil, "shards of the same keys that do not serve yet")
-	speedFlags(cmd, &early, &fast)
+	how.flags(cmd)
 	want.flags(cmd, "until all rows are copied")
 	return cmd
 }
@@ -150,7 +151,8 @@ func (a *commands) copies(cmd *cobra.Command, want wish, res proto.Message, w *w
 func (a *commands) moveTablesCreate() *cobra.Command {
 	var source string
 	var tables []string
-	var all, early, fast bool
+	var all bool
+	var how copying
 	var want wish
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables", Short: "Begin to copy tables from another keyspace into this one", Args: console.ExactArgs("KEYSPACE.NAME"),
@@ -161,7 +163,8 @@ func (a *commands) moveTablesCreate() *cobra.Command {
 			case (len(tables) > 0) == all:
 				return console.Usagef("say which tables: either --tables or --all-tables")
 			}
-			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &want.dryRun, By: proto.String(console.User()), EarlyIndexes: &early, FullSpeed: &fast}
+			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &want.dryRun, By: proto.String(console.User()),
+				EarlyIndexes: &how.early, FullSpeed: &how.fast, Priority: &how.priority, OnDdl: how.onDDL.said}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
 			if err != nil {
 				return err
@@ -173,14 +176,48 @@ func (a *commands) moveTablesCreate() *cobra.Command {
 	cmd.Flags().StringVar(&source, "source", "", "the keyspace that has the tables now")
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "tables to move")
 	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source but its sequences")
-	speedFlags(cmd, &early, &fast)
+	how.flags(cmd)
 	want.flags(cmd, "until all rows are copied")
 	return cmd
 }
 
-func speedFlags(cmd *cobra.Command, early, fast *bool) {
-	cmd.Flags().BoolVar(early, "early-indexes", false, "keep the targets' indexes up to date with each row, instead of making them when all rows are there")
-	cmd.Flags().BoolVar(fast, "full-speed", false, "leave no room for whatever else the servers do")
+// copying are the flags that say how rows are copied.
+type copying struct {
+	early, fast bool
+	priority    int32
+	onDDL       onDDL
+}
+
+func (c *copying) speedFlags(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.fast, "full-speed", false, "leave no room for whatever else the servers do")
+	cmd.Flags().Int32Var(&c.priority, "priority", 0, "copies of a lower one wait for this one, if they need one of its shards")
+}
+
+func (c *copying) flags(cmd *cobra.Command) {
+	c.speedFlags(cmd)
+	cmd.Flags().BoolVar(&c.early, "early-indexes", false, "keep the targets' indexes up to date with each row, instead of making them when all rows are there")
+	cmd.Flags().Var(&c.onDDL, "on-ddl", "when a moved table is altered: stop (the default), apply it to the copies (means --early-indexes), or ignore it")
+}
+
+// onDDL is the flag --on-ddl.
+type onDDL struct{ said *reshardv1.OnDdl }
+
+func (*onDDL) Type() string { return "stop|apply|ignore" }
+
+func (o *onDDL) String() string {
+	if o.said == nil {
+		return ""
+	}
+	return strings.ToLower(strings.TrimPrefix(o.said.String(), "ON_DDL_"))
+}
+
+func (o *onDDL) Set(word string) error {
+	n := reshardv1.OnDdl_value["ON_DDL_"+strings.ToUpper(word)]
+	if n == 0 {
+		return errors.New("say stop, apply or ignore")
+	}
+	o.said = reshardv1.OnDdl(n).Enum()
+	return nil
 }
 
 // copyLook is the pause between two looks at a copy.
@@ -289,11 +326,13 @@ func (a *commands) reshardPause() *cobra.Command {
 }
 
 func (a *commands) reshardResume() *cobra.Command {
+	var policy onDDL
 	var want wish
 	cmd := &cobra.Command{
 		Use: "resume KEYSPACE.NAME", Short: "Go on after a pause, or when a person was waited for", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, &controlv1.ResumeReshardRequest{Id: &args[0], By: proto.String(console.User())})
+			req := &controlv1.ResumeReshardRequest{Id: &args[0], By: proto.String(console.User()), Args: &reshardv1.ResumeArgs{OnDdl: policy.said}}
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
 			if err != nil {
 				return err
 			}
@@ -301,6 +340,7 @@ func (a *commands) reshardResume() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
+	cmd.Flags().Var(&policy, "on-ddl", "what is done from now on when a moved table is altered, also about a statement before which a stream stands")
 	cmd.Flags().BoolVar(&want.wait, "wait", false, "until the streams run, or the operation that goes on is over")
 	return cmd
 }

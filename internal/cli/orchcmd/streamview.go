@@ -40,6 +40,8 @@ func streamWords(s *controlv1.ShardStream) string {
 		return "stands still: " + st.GetError()
 	case st == nil || st.Copied == nil:
 		return "begins"
+	case st.GetCopied() && st.GetWaitsFor() != "":
+		return "waits for " + st.GetWaitsFor()
 	case st.GetCopied() && st.Lag == nil:
 		return fmt.Sprintf("follows, %d changes so far", st.GetChanges())
 	case st.GetCopied():
@@ -61,7 +63,7 @@ func copyWords(st *tabletv1.StreamStatus) string {
 		out += fmt.Sprintf("; table %s: %d of %d", st.GetTable(), st.GetTableRows(), max(st.GetTableTotalRows(), st.GetTableRows()))
 	}
 	if st.GetWaitsFor() != "" {
-		out += "; leaves room for " + st.GetWaitsFor()
+		out += "; waits for " + st.GetWaitsFor()
 	}
 	return out
 }

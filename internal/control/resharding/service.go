@@ -4,16 +4,21 @@
 package resharding
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/control/apierror"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/reshard/changes"
 	"github.com/pelorusdb/pelorus/internal/reshard/materialize"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
@@ -33,6 +38,8 @@ type Service struct {
 	// Rows is what workflows that move rows work with.
 	Rows      moves.Deps
 	Workflows *run.Runner
+	// Changes is the way to the change feeds of a tablet's agent.
+	Changes func(*topov1.Tablet) changev1connect.ChangeServiceClient
 	// Steps turns what was done to single targets into the API's form.
 	Steps func([]*workflowv1.Step) []*controlv1.Step
 }
@@ -44,7 +51,8 @@ func (s Service) CreateReshard(ctx context.Context, req *connect.Request[control
 		return nil, err
 	}
 	keyspace, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.ReshardSpec{Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed}
+	spec := &reshardv1.ReshardSpec{Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed,
+		OnDdl: m.OnDdl, Priority: m.Priority}
 	want := run.Request{
 		ID: m.GetId(), Kind: shards.Kind, Spec: spec, By: m.GetBy(),
 		Title: fmt.Sprintf("the rows of %s go from %s to %s", keyspace, strings.Join(spec.GetSourceShards(), ", "), strings.Join(spec.GetTargetShards(), ", ")),
@@ -72,6 +80,11 @@ func (s Service) CreateReshard(ctx context.Context, req *connect.Request[control
 	return connect.NewResponse(&controlv1.CreateReshardResponse{Workflow: w}), nil
 }
 
+// WatchChanges implements the API.
+func (s Service) WatchChanges(ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest], out *connect.ServerStream[controlv1.WatchChangesResponse]) error {
+	return apierror.Of(changes.Deps{Rows: s.Rows, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send))
+}
+
 // CreateMoveTables implements the API.
 func (s Service) CreateMoveTables(ctx context.Context, req *connect.Request[controlv1.CreateMoveTablesRequest]) (*connect.Response[controlv1.CreateMoveTablesResponse], error) {
 	m := req.Msg
@@ -79,7 +92,7 @@ func (s Service) CreateMoveTables(ctx context.Context, req *connect.Request[cont
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MoveTablesSpec{Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed}
+	spec := &reshardv1.MoveTablesSpec{Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed, OnDdl: m.OnDdl, Priority: m.Priority}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {
 		what = "tables " + strings.Join(m.GetTables(), ", ")
@@ -130,7 +143,7 @@ func (s Service) CreateMaterialize(ctx context.Context, req *connect.Request[con
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MaterializeSpec{Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, FullSpeed: m.FullSpeed}
+	spec := &reshardv1.MaterializeSpec{Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, FullSpeed: m.FullSpeed, Priority: m.Priority}
 	want := run.Request{ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(), Title: fmt.Sprintf("%s.%s is kept up to date with %s", target, m.GetInto(), m.GetSource())}
 	var err error
 	if spec.SourceShards, spec.TargetShards, _, err = s.sides(ctx, spec.GetSource(), target); err != nil {
@@ -192,7 +205,9 @@ func (s Service) ResumeReshard(ctx context.Context, req *connect.Request[control
 	switch {
 	case err != nil:
 	case rests(w):
-		w, err = s.Workflows.Operate(ctx, w.GetId(), moves.Resume, nil, req.Msg.GetBy(), 0)
+		w, err = s.Workflows.Operate(ctx, w.GetId(), moves.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)), req.Msg.GetBy(), 0)
+	case req.Msg.GetArgs().GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED:
+		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "what is done about DDL can't be changed during an operation: resume without --on-ddl, and say that when it has ended")
 	default:
 		w, err = s.Workflows.Resume(ctx, w.GetId())
 	}

@@ -8,10 +8,13 @@
 package copy
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -41,6 +44,11 @@ const Copied = `{"part":0,"table":"","copied":true,"done":true}`
 // ErrAltered says that a copied table was changed on the source, or that a statement changed rows there without the log having them.
 var ErrAltered = errors.New("a statement on the source can't be followed")
 
+// Succeeds is Copied for a stream into a shard in whose place the source serves now, since a revision of the topology. Who follows the target's log learns by it where to go on.
+func Succeeds(since int64) string {
+	return strings.TrimSuffix(Copied, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
+}
+
 // Target is a server that gets a copy.
 type Target struct {
 	Conn *client.Conn
@@ -51,6 +59,9 @@ type Target struct {
 	Range  vindex.KeyRange
 	// Unnoted is that of apply.Writer.
 	Unnoted bool
+	// Dial opens another session there, and Others are the ids of the streams from other sources into it. Both are needed with Config.OnDDL ApplyDDL.
+	Dial   func(ctx context.Context) (*client.Conn, error)
+	Others []string
 }
 
 // Config says what is copied.
@@ -59,8 +70,14 @@ type Config struct {
 	Dial func(ctx context.Context) (*client.Conn, error)
 	// ServerID must be nobody else's; see dump.Config.
 	ServerID uint32
-	// Undone is that of feed.Config.
+	// Hub and Undone are those of feed.Config.
+	Hub    *dump.Hub
 	Undone []feed.Undone
+	// OnDDL says what is done when a table is altered. With any but StopAtDDL, Tables must be described as the targets have them: the source may be ahead.
+	OnDDL OnDDL
+	// Owner is that of index.End, for statements that alter tables. Waits is told whom one of these waits for; nil for nobody.
+	Owner string
+	Waits func(whom string)
 	// Tables are copied one after the other. Who runs the copy again gives the same in the same order.
 	Tables  []Table
 	Targets []Target
@@ -90,6 +107,10 @@ type Progress struct {
 	// Rows were copied, TableRows of them of the table under way.
 	Rows      uint64 `json:"rows"`
 	TableRows uint64 `json:"table_rows"`
+	// Since is that of Succeeds.
+	Since int64 `json:"since,omitempty"`
+	// Alterations are each target's own.
+	Alterations
 	// Changes were followed by this run. Committed is when the newest of them was, by the source's clock.
 	Changes   uint64    `json:"-"`
 	Committed time.Time `json:"-"`
@@ -115,10 +136,12 @@ type copier struct {
 	into []*move.Table
 	// have is where each target was at the beginning: it has these changes.
 	have []gtid.Position
-	part int
+	// alterations are those of each target.
+	alterations []Alterations
+	part        int
 }
 
-// Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrNowhere, or the servers' own.
+// Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrAgain, ErrNowhere, or the servers' own.
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{Config: cfg, part: firstPart}
 	for _, t := range cfg.Tables {
@@ -157,7 +180,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	c.router = NewRouter(cfg.Tables, ranges)
 	c.tally = feed.NewTally(from)
-	if c.feed, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, ServerID: cfg.ServerID, Keep: c.router.Keep, Ahead: ahead, Undone: cfg.Undone}); err != nil {
+	if c.feed, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, ServerID: cfg.ServerID, Keep: c.router.Keep, Ahead: ahead, Hub: cfg.Hub, Undone: cfg.Undone}); err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
 	defer c.feed.Close()
@@ -177,7 +200,7 @@ func Run(ctx context.Context, cfg Config) error {
 		for err == nil {
 			err = c.follow(ctx)
 		}
-		return err
+		return c.halt(ctx, err)
 	})
 	return work.Wait()
 }
@@ -201,15 +224,52 @@ func (c *copier) level(ctx context.Context) error {
 	if len(c.writers) == 1 {
 		return nil
 	}
-	progress, err := json.Marshal(c.now)
+	progress, err := c.texts(c.now)
 	if err != nil {
 		return err
 	}
 	work, ctx := errgroup.WithContext(ctx)
 	for i, w := range c.writers {
-		work.Go(func() error { return w.Write(ctx, nil, c.have[i].String(), string(progress)) })
+		work.Go(func() error { return w.Write(ctx, nil, c.have[i].String(), progress[i]) })
 	}
 	return work.Wait()
+}
+
+// texts are a progress as each target keeps it.
+func (c *copier) texts(p Progress) ([]string, error) {
+	out := make([]string, len(c.writers))
+	for i := range out {
+		p.Alterations = c.alterations[i]
+		var err error
+		if out[i], err = p.text(); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+func (p Progress) text() (string, error) {
+	text, err := json.Marshal(p)
+	return string(text), err
+}
+
+// ReadProgress reads how far a stream into a server is. apply.ErrSuperseded says that it is no more.
+func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress, err error) {
+	_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+	if err != nil || len(rows) != 1 {
+		return p, fmt.Errorf("ask how far the stream %s is: %w", id, cmp.Or(err, apply.ErrSuperseded))
+	}
+	return parseProgress(id, rows[0][2].String())
+}
+
+func parseProgress(id, text string) (p Progress, err error) {
+	if text == "" {
+		return p, nil
+	}
+	if err := json.Unmarshal([]byte(text), &p); err != nil {
+		return p, fmt.Errorf("the progress of the stream %s: %w", id, err)
+	}
+	return p, nil
 }
 
 // table is the number of the table under way.
@@ -240,11 +300,9 @@ func (c *copier) take(ctx context.Context) (from gtid.Position, err error) {
 		if err != nil {
 			return from, fmt.Errorf("the position of the stream %s: %w", t.Stream, err)
 		}
-		var p Progress
-		if progress != "" {
-			if err := json.Unmarshal([]byte(progress), &p); err != nil {
-				return from, fmt.Errorf("the progress of the stream %s: %w", t.Stream, err)
-			}
+		p, err := parseProgress(t.Stream, progress)
+		if err != nil {
+			return from, err
 		}
 		if i == 0 || p.Part < c.now.Part {
 			c.now = p
@@ -255,6 +313,7 @@ func (c *copier) take(ctx context.Context) (from gtid.Position, err error) {
 		}
 		w.Lanes, w.Unnoted = t.Lanes, t.Unnoted
 		c.writers, c.have = append(c.writers, w), append(c.have, at)
+		c.alterations = append(c.alterations, p.Alterations)
 	}
 	return from, nil
 }

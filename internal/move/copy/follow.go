@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -56,9 +57,17 @@ func (c *copier) follow(ctx context.Context) error {
 	}
 	batches := c.batches()
 	if err := c.collect(txns, batches); err != nil {
-		return err
+		return c.sendBefore(ctx, batches, err)
 	}
 	return c.send(ctx, batches, c.now)
+}
+
+// sendBefore sends what was collected before an altered table has ended that, and returns why it ended.
+func (c *copier) sendBefore(ctx context.Context, batches [][]*move.Batch, why error) error {
+	if !errors.Is(why, ErrAltered) {
+		return why
+	}
+	return cmp.Or(c.send(ctx, batches, c.now), why)
 }
 
 // batches makes an empty batch for each table of each target.
@@ -77,7 +86,9 @@ func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch) err
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
 			if err := c.statement(q); err != nil {
-				return err
+				if err = c.byPolicy(&txn, q, err); err != nil {
+					return err
+				}
 			}
 		}
 		for i := range c.Targets {
@@ -141,14 +152,17 @@ func (c *copier) statement(q feed.Statement) error {
 }
 
 // bare is a statement without its comments, but for those that servers execute.
-func bare(text string) string {
-	_, slots, ok := parse.Fingerprint([]byte(text), parse.Mode{}, nil)
+func bare(text string) string { return blank(text, parse.Mode{}, parse.SlotComment) }
+
+// blank is a statement with spaces in the place of comments or literals.
+func blank(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
+	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
 	if !ok {
 		return text
 	}
 	out := []byte(text)
 	for _, s := range slots {
-		if s.Kind == parse.SlotComment {
+		if slices.Contains(kinds, s.Kind) {
 			copy(out[s.Start:s.End], bytes.Repeat([]byte(" "), int(s.End-s.Start)))
 		}
 	}

@@ -2,7 +2,6 @@ package copy
 
 import (
 	"context"
-	"encoding/json"
 	"sync/atomic"
 	"time"
 
@@ -18,7 +17,7 @@ const idleTime = 5 * time.Second
 type load struct {
 	batches   [][]*move.Batch
 	positions []string
-	progress  string
+	progress  []string
 	next      Progress
 	// part says that it ends within a transaction, which the next one goes on with.
 	part bool
@@ -34,11 +33,11 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 		return err
 	}
 	next.Position = now
-	progress, err := json.Marshal(next)
+	progress, err := c.texts(next)
 	if err != nil {
 		return err
 	}
-	l := &load{batches: batches, progress: string(progress), next: next, part: c.within, written: make(chan struct{})}
+	l := &load{batches: batches, progress: progress, next: next, part: c.within, written: make(chan struct{})}
 	l.left.Store(int32(len(c.writers)))
 	text := now.String()
 	for i := range c.writers {
@@ -68,14 +67,23 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 	return nil
 }
 
+// written waits until all targets have what was sent.
+func (c *copier) written(ctx context.Context) error {
+	if c.last == nil {
+		return nil
+	}
+	select {
+	case <-c.last.written:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // alone waits, before the first part of a transaction, until all targets have what was sent, and no other stream has such a transaction open there.
 func (c *copier) alone(ctx context.Context) error {
-	if c.last != nil {
-		select {
-		case <-c.last.written:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if err := c.written(ctx); err != nil {
+		return err
 	}
 	for _, w := range c.writers {
 		if err := w.Alone(ctx); err != nil {
@@ -94,7 +102,7 @@ func (c *copier) pour(ctx context.Context, at int, w *apply.Writer) error {
 			if l.part {
 				write = w.Part
 			}
-			if err := write(ctx, l.batches[at], l.positions[at], l.progress); err != nil {
+			if err := write(ctx, l.batches[at], l.positions[at], l.progress[at]); err != nil {
 				return err
 			}
 			l.batches[at] = nil

@@ -1,6 +1,7 @@
 package copy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,13 +44,13 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 	for began := time.Now(); !c.now.Copied; began = time.Now() {
 		<-next.done
 		p := next
-		if p.err != nil {
-			return fmt.Errorf("copy %s: %w", c.Tables[at], p.err)
+		if p.err != nil { // the table may have been altered
+			return cmp.Or(c.catchUp(ctx), fmt.Errorf("copy %s: %w", c.Tables[at], p.err))
 		}
 		batches := c.batches()
 		fits, err := c.meanwhile(ctx, batches)
 		if err != nil {
-			return err
+			return c.sendBefore(ctx, batches, err)
 		}
 		if !fits {
 			if err := c.send(ctx, batches, c.now); err != nil {

@@ -16,6 +16,10 @@ type Table struct {
 	Place *move.Placement
 	// Into is its name on the targets, if that is another.
 	Into string
+	// Fixed are the columns by which rows are placed, on either side: a statement that changes one is not followed.
+	Fixed []string
+	// Whole says that all of its rows come from this source, whatever others there are.
+	Whole bool
 }
 
 // Change is a changed row as it is written. From and To are the targets that had it before and have it now, as places in the list of targets.

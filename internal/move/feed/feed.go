@@ -6,7 +6,6 @@
 package feed
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
@@ -68,7 +66,7 @@ type Txn[T any] struct {
 	Size       int
 	savepoints []savepoint[T]
 	// end is behind it in the server's files.
-	end Mark
+	end event.Mark
 	// open says that a COMMIT ends it, and not the first statement.
 	open bool
 	// cut says that parts before this one were handed on.
@@ -90,7 +88,11 @@ type savepoint[T any] struct {
 }
 
 // Statement is a statement, and the default database of its session.
-type Statement struct{ Database, Text string }
+type Statement struct {
+	Database, Text string
+	// Session is what else the server has logged with it, without Database and Text.
+	Session event.Query
+}
 
 // Config says what a feed reads.
 type Config[T any] struct {
@@ -100,6 +102,8 @@ type Config[T any] struct {
 	From gtid.Position
 	// ServerID must be nobody else's; see dump.Config.
 	ServerID uint32
+	// Hub is that of the server, made by NewHub; nil if the feed is to share nothing with others.
+	Hub *dump.Hub
 	// Keep adds changed rows to what is kept of their transaction, and says how many bytes of memory these take. The event is valid only until it returns. What it was given must stay
 	// as it is: where a transaction goes back to a savepoint, what was kept until then is used again. Appending to a slice does that.
 	Keep func(kept T, rows *event.Rows) (all T, size int, err error)
@@ -117,27 +121,21 @@ type Feed[T any] struct {
 	watch  *client.Conn
 	// seen is what the server had committed at the last look: on MySQL its position, on MariaDB a place in its log.
 	seen     gtid.Position
-	seenMark Mark
+	seenMark event.Mark
 
 	mu      sync.Mutex
 	changed *sync.Cond
 	queue   []Txn[T]
 	held    int
 	// read is up to where the stream was read, with all transactions before it in the queue, or taken.
-	read  Mark
+	read  event.Mark
 	woken bool
 	err   error
 }
 
-// Mark is a place in the files of a server's binary log.
-type Mark struct {
-	File string
-	At   uint64
-}
-
-// before compares the places of one server. Its files differ in their numbers, which may have grown by a digit.
-func (m Mark) before(n Mark) bool {
-	return cmp.Or(cmp.Compare(len(m.File), len(n.File)), cmp.Compare(m.File, n.File), cmp.Compare(m.At, n.At)) < 0
+// NewHub makes what all feeds of a server share, so that it sends its log once. The arguments are those of dump.HubConfig.
+func NewHub(dial func(context.Context) (*client.Conn, error), serverID func() uint32) *dump.Hub {
+	return dump.NewHub(dump.HubConfig{Dial: dial, ServerID: serverID, Heartbeat: heartbeat})
 }
 
 // Open opens a feed, which must be closed.
@@ -155,7 +153,7 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Feed[T], error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeat})
+	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeat, Hub: cfg.Hub})
 	if err != nil {
 		cancel()
 		watch.Close()
@@ -225,29 +223,23 @@ func (f *Feed[T]) Next(ctx context.Context) ([]Txn[T], error) {
 }
 
 // End asks where the server's binary log ends now. Whatever can be read on the server is before it.
-func (f *Feed[T]) End(ctx context.Context) (Mark, error) {
-	fl, _, err := flavor.Detect(f.watch.ServerVersion())
-	if err != nil {
-		return Mark{}, err
-	}
-	_, rows, err := f.watch.QueryAll(ctx, fl.BinlogStatusQuery())
-	if err != nil || len(rows) != 1 {
-		return Mark{}, fmt.Errorf("ask where the binary log ends: %w", cmp.Or(err, errors.New("the server has none")))
-	}
-	at, err := strconv.ParseUint(rows[0][1].String(), 10, 64)
-	return Mark{File: rows[0][0].String(), At: at}, err
+func (f *Feed[T]) End(ctx context.Context) (event.Mark, error) {
+	return dump.End(ctx, f.watch)
 }
 
 // More says whether there are transactions up to a place that were not taken, once that is known. For errors see Next.
-func (f *Feed[T]) More(ctx context.Context, end Mark) (bool, error) {
+func (f *Feed[T]) More(ctx context.Context, end event.Mark) (bool, error) {
 	stop := context.AfterFunc(ctx, func() { f.fail(ctx.Err()) })
 	defer stop()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for f.read.before(end) && len(f.queue) == 0 && f.err == nil {
+	for f.read.Before(end) && len(f.queue) == 0 && f.err == nil {
 		f.changed.Wait()
 	}
-	return len(f.queue) > 0 && !end.before(f.queue[0].end), f.err
+	if len(f.queue) > 0 { // what was read before a failure comes first
+		return !end.Before(f.queue[0].end), nil
+	}
+	return false, f.err
 }
 
 // waitForOne waits until something was read; false if it was woken before.
@@ -284,7 +276,7 @@ func (f *Feed[T]) take() []Txn[T] {
 
 func (f *Feed[T]) stays(t *Txn[T]) bool {
 	if t.ID.Number == 0 {
-		return !f.seenMark.before(t.end)
+		return !f.seenMark.Before(t.end)
 	}
 	return t.ID.In(f.seen)
 }
@@ -305,13 +297,13 @@ func (f *Feed[T]) look(ctx context.Context) error {
 }
 
 // snapshot reads the place in MariaDB's binary log up to which everybody can read what is in it.
-func snapshot(ctx context.Context, conn *client.Conn) (Mark, error) {
+func snapshot(ctx context.Context, conn *client.Conn) (event.Mark, error) {
 	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
-		return Mark{}, err
+		return event.Mark{}, err
 	}
 	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
 	if err != nil {
-		return Mark{}, err
+		return event.Mark{}, err
 	}
 	at := map[string]string{}
 	for _, r := range rows {
@@ -319,10 +311,10 @@ func snapshot(ctx context.Context, conn *client.Conn) (Mark, error) {
 	}
 	n, err := strconv.ParseUint(at["binlog_snapshot_position"], 10, 64)
 	if err != nil {
-		return Mark{}, fmt.Errorf("the place of a snapshot in the binary log: %w", err)
+		return event.Mark{}, fmt.Errorf("the place of a snapshot in the binary log: %w", err)
 	}
 	_, err = conn.Exec(ctx, "COMMIT")
-	return Mark{File: at["binlog_snapshot_file"], At: n}, err
+	return event.Mark{File: at["binlog_snapshot_file"], At: n}, err
 }
 
 // put adds a transaction, when there is room.
@@ -340,7 +332,7 @@ func (f *Feed[T]) put(t Txn[T]) error {
 }
 
 // reached notes up to where the stream was read.
-func (f *Feed[T]) reached(at Mark) {
+func (f *Feed[T]) reached(at event.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.read = at
@@ -350,23 +342,18 @@ func (f *Feed[T]) reached(at Mark) {
 // run reads the stream until it ends.
 func (f *Feed[T]) run(stream *dump.Stream) error {
 	var now Txn[T]
-	var at Mark
 	for {
 		e, err := stream.Next()
 		if err != nil {
 			return err
 		}
-		if e.End > 0 && !e.Artificial() {
-			at.At = uint64(e.End)
-		}
+		at := stream.Mark()
 		now.Size += int(e.Size)
 		end := false
 		switch b := e.Body.(type) {
-		case *event.Rotate:
-			at = Mark{b.File, b.Position}
 		case *event.Heartbeat:
 			if now.ID == (ID{}) {
-				f.reached(Mark{b.File, b.Position})
+				f.reached(at)
 			}
 		case *event.GTID:
 			now = f.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, Size: int(e.Size)})
@@ -470,7 +457,9 @@ func (t *Txn[T]) statement(q *event.Query) (end bool, err error) {
 	case "ROLLBACK":
 		return t.back(rest)
 	}
-	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text})
+	session := *q
+	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
+	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
 	return !t.open, nil
 }
 

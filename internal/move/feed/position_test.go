@@ -40,15 +40,3 @@ func TestTally(t *testing.T) {
 		t.Errorf("got %v (%v)", got, err)
 	}
 }
-
-// TestBefore: a log's files go on after the last number of six digits.
-func TestBefore(t *testing.T) {
-	list := []Mark{{}, {"binlog.000009", 900}, {"binlog.000010", 4}, {"binlog.000010", 5}, {"binlog.999999", 4}, {"binlog.1000000", 4}}
-	for i, a := range list {
-		for k, b := range list {
-			if a.before(b) != (i < k) {
-				t.Errorf("%v before %v: %v", a, b, a.before(b))
-			}
-		}
-	}
-}

@@ -1,6 +1,6 @@
 // Package index makes the secondary indexes of a copied table when its rows are there, which takes a server less than to keep them with each row.
 //
-// It works on definitions as servers print them, and changes nothing but indexes that do not bind what rows may be.
+// It works on definitions as servers print them, and by itself changes nothing but indexes that do not bind what rows may be.
 package index
 
 import (
@@ -150,15 +150,21 @@ func PlanFor(ctx context.Context, to Conn, into string, keys map[string]string) 
 // Build runs the statements of a plan, which may take hours; owner is what End finds them by.
 func Build(ctx context.Context, owner string, to Conn, plan []string) error {
 	for _, alter := range plan {
-		_, err := to.Exec(ctx, mark(owner)+alter)
+		err := Run(ctx, owner, to, alter)
 		if code(err) == errTooManyChanges {
-			_, err = to.Exec(ctx, mark(owner)+alter+", LOCK = SHARED")
+			err = Run(ctx, owner, to, alter+", LOCK = SHARED")
 		}
 		if err != nil && code(err) != errDuplicateKey { // somebody who has died was at it
 			return fmt.Errorf("make indexes (%.100s): %w", alter, err)
 		}
 	}
 	return nil
+}
+
+// Run runs one statement that alters a table, so that End finds it.
+func Run(ctx context.Context, owner string, to Conn, alter string) error {
+	_, err := to.Exec(ctx, mark(owner)+alter)
+	return err
 }
 
 func code(err error) uint16 {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -18,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -42,30 +44,48 @@ const (
 // Dialer makes clients of agents; they share one HTTP/2 transport. Make it with NewDialer.
 type Dialer struct {
 	http *http.Client
+	// bulk has connections of its own, so that no report waits behind rows.
+	bulk *http.Client
 }
 
 // NewDialer makes a dialer. Close its idle connections by Close.
-func NewDialer() *Dialer {
+func NewDialer() *Dialer { return &Dialer{http: newClient(), bulk: newClient()} }
+
+func newClient() *http.Client {
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true)
-	return &Dialer{http: &http.Client{Transport: &http.Transport{
+	return &http.Client{Transport: &http.Transport{
 		Protocols:   protocols,
 		DialContext: (&net.Dialer{Timeout: 2 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
 		// A peer that went without a word is noticed by a ping that it does not answer.
 		HTTP2:           &http.HTTP2Config{SendPingTimeout: 3 * time.Second, PingTimeout: 3 * time.Second},
 		IdleConnTimeout: time.Minute,
-	}}}
+	}}
 }
 
 // Agent returns the client of a tablet's agent; it connects at the first call.
 func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
-	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetAgentPort()), 10))
 	// Reports are small and many: packing them would cost both sides more than it saves the network.
-	return tabletv1connect.NewTabletServiceClient(d.http, "http://"+addr, connect.WithReadMaxBytes(maxReport), connect.WithAcceptCompression("gzip", nil, nil))
+	return tabletv1connect.NewTabletServiceClient(d.http, url(t), connect.WithReadMaxBytes(maxReport), connect.WithAcceptCompression("gzip", nil, nil))
+}
+
+// Changes returns the client of the change feeds of a tablet's agent.
+func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
+	return changev1connect.NewChangeServiceClient(d.bulk, url(t), connect.WithReadMaxBytes(maxChanges), connect.WithAcceptCompression("gzip", nil, nil))
+}
+
+// maxChanges bounds a response of a change feed, in bytes: a row of the largest max_allowed_packet, 1 GiB, before and after an update.
+const maxChanges = math.MaxInt32
+
+func url(t *topov1.Tablet) string {
+	return "http://" + net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetAgentPort()), 10))
 }
 
 // Close closes connections that are not in use.
-func (d *Dialer) Close() { d.http.CloseIdleConnections() }
+func (d *Dialer) Close() {
+	d.http.CloseIdleConnections()
+	d.bulk.CloseIdleConnections()
+}
 
 // Agents reaches the agent of a tablet.
 type Agents interface {

@@ -91,7 +91,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := j.Able(ctx, sources, targets, []string{j.view.table}); err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed}
+	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed, Priority: j.spec.Priority}
 	if m.Sources, err = j.Ends(ctx, sources); err != nil {
 		return nil, err
 	}

@@ -35,7 +35,7 @@ func (j *Job) create() []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{Name: "check", Changes: "nothing: it refuses what can't be moved", ReadOnly: true, Tries: 2},
-			Do:   func(ctx context.Context, _ *run.Work) error { _, err := j.Front.Plan(ctx); return err },
+			Do:   j.check,
 		},
 		{
 			Step: workflow.Step{Name: "announce", Changes: "agents know of the workflow, and run nothing yet", Tries: tries},
@@ -54,6 +54,15 @@ func (j *Job) create() []run.Step {
 			Do:   j.start, Undo: j.stop,
 		},
 	}
+}
+
+// check refuses what can't be moved.
+func (j *Job) check(ctx context.Context, _ *run.Work) error {
+	m, err := j.Front.Plan(ctx)
+	if err != nil {
+		return err
+	}
+	return j.allows(ctx, m, m.GetOnDdl())
 }
 
 // announce makes the movement known, so that its streams are somebody's from the first one on.

@@ -62,10 +62,11 @@ func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 			Do:   j.stopStreams, Undo: j.startStreams,
 		}}, Then: stage}, nil
 	case Resume:
-		return run.Operation{Steps: []run.Step{{
-			Step: workflow.Step{Name: "start streams", Changes: "rows are copied and followed from where it was", Tries: tries},
-			Do:   j.startStreams, Undo: j.stopStreams,
-		}}, Then: stage}, nil
+		resume := new(reshardv1.ResumeArgs)
+		if err := read(args, resume); err != nil {
+			return run.Operation{}, err
+		}
+		return run.Operation{Steps: j.resume(resume), Then: stage}, nil
 	case Switch, Reverse:
 		return j.lead(name, stage, args, refuse)
 	case Complete:

@@ -188,13 +188,7 @@ func PlacementAs(t *move.Table, as string, from func(column string) string, keys
 	case known.Pinned != "" || len(known.ColumnVindexes) == 0:
 		return nil, fmt.Errorf("table %s has no vindex in the vschema of %s that places its rows", as, keyspace)
 	}
-	first := known.ColumnVindexes[0]
-	v := doc.Vindexes[first.Name]
-	out := &reshardv1.Placement{Vindex: &v.Type, Params: v.Params, Columns: first.Columns}
-	if first.Column != "" {
-		out.Columns = []string{first.Column}
-	}
-	out.Columns = slices.Clone(out.Columns)
+	out := PlacedBy(doc, as)
 	for i, c := range out.Columns {
 		if out.Columns[i] = from(c); out.Columns[i] == "" {
 			return nil, fmt.Errorf("column %s of table %s, by which the vschema of %s places its rows, is no column of table %s as it is", c, as, keyspace, t.Name)
@@ -205,6 +199,20 @@ func PlacementAs(t *move.Table, as string, from func(column string) string, keys
 		return nil, err
 	}
 	return out, place.Followable()
+}
+
+// PlacedBy is the vindex by which a vschema places the rows of a table; nil if it has none.
+func PlacedBy(doc *vschema.Document, table string) *reshardv1.Placement {
+	list := doc.Tables[table].ColumnVindexes
+	if len(list) == 0 {
+		return nil
+	}
+	v := doc.Vindexes[list[0].Name]
+	out := &reshardv1.Placement{Vindex: &v.Type, Params: v.Params, Columns: slices.Clone(list[0].Columns)}
+	if list[0].Column != "" {
+		out.Columns = []string{list[0].Column}
+	}
+	return out
 }
 
 // places refuses a switch after the vschema has changed where rows belong: they were copied to where they belonged before.

@@ -275,7 +275,15 @@ func (j *Job) turnStreams(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	if err := j.putStreams(ctx, w, m, starts, copy.Copied); err != nil {
+	progress := copy.Copied
+	if !move.AcrossKeyspaces(m) {
+		_, revision, err := j.Movement(ctx)
+		if err != nil {
+			return err
+		}
+		progress = copy.Succeeds(revision)
+	}
+	if err := j.putStreams(ctx, w, m, starts, progress); err != nil {
 		return j.giveUp(ctx, w, err)
 	}
 	return j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)

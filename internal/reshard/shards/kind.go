@@ -42,7 +42,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 || n > MaxShards {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("name source shards and target shards, at most %d together", MaxShards))
 	}
-	j := &job{Job: &moves.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: spec.GetEarlyIndexes()}, spec: spec}
+	j := &job{Job: &moves.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: moves.EarlyIndexes(spec)}, spec: spec}
 	j.Front = j
 	return j.Job.Operation(w, name, args)
 }

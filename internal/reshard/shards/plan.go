@@ -36,6 +36,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		return nil, err
 	}
 	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed}
+	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
 	if m.Sources, err = j.Ends(ctx, sources); err != nil {
 		return nil, err
 	}

@@ -69,7 +69,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the shards of "+spec.GetSource()+" have other tables, so --remove-shards is not for moved tables")
 		}
 	}
-	j := &job{Job: &moves.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: spec.GetEarlyIndexes(), Fresh: true}, deps: k.Deps, spec: spec}
+	j := &job{Job: &moves.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: moves.EarlyIndexes(spec), Fresh: true}, deps: k.Deps, spec: spec}
 	j.Front = j
 	return j.Job.Operation(w, name, args)
 }

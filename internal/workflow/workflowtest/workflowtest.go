@@ -53,7 +53,7 @@ type Options struct {
 	Every int
 	// Random is how many trials several nodes die in, at random points, while a step fails or a person cancels; 50 if zero.
 	Random int
-	// Disturbed is how many times the world is disturbed, at random points; as often as there are points if zero.
+	// Disturbed is how many times the world is disturbed, at random points; if zero, by each disturbance at each boundary of a step.
 	Disturbed int
 	// Patience bounds one trial; 30 s if zero.
 	Patience time.Duration
@@ -147,6 +147,7 @@ type outcome struct {
 	before, after string
 	afterCancel   string
 	cancelErr     error
+	disturbances  []Disturbance
 }
 
 // ending is what must be the same whoever died.
@@ -247,32 +248,46 @@ func (s *sweep) random(t *testing.T, straight outcome) {
 	}
 }
 
-// disturbed lets the world be disturbed at points of the operation, by each disturbance in turn.
+// disturbed lets the world be disturbed at points of the operation.
 func (s *sweep) disturbed(t *testing.T, straight outcome) {
-	n := s.opts.Disturbed
-	if n == 0 {
-		n = len(straight.points)
+	kinds := len(straight.disturbances)
+	if kinds == 0 {
+		return
 	}
+	var wishes []wish
 	rnd := chance(t)
-	by := rnd.IntN(1 << 10)
-	for range n {
-		w := wish{disturbAt: 1 + rnd.IntN(len(straight.points)), by: by}
-		by++
-		if out, ok := s.tryDisturbed(t, w); ok {
-			s.wantAllOrNothing(t, fmt.Sprintf("disturbed at %s, by disturbance %d", words(straight.points[w.disturbAt-1]), w.by), out, straight)
+	first := rnd.IntN(kinds)
+	for i := range s.opts.Disturbed {
+		wishes = append(wishes, wish{disturbAt: 1 + rnd.IntN(len(straight.points)), by: (first + i) % kinds})
+	}
+	if s.opts.Disturbed == 0 {
+		for _, at := range boundaries(straight.points) {
+			for by := range kinds {
+				wishes = append(wishes, wish{disturbAt: at, by: by})
+			}
 		}
 	}
+	for _, w := range wishes {
+		s.wantAllOrNothing(t, fmt.Sprintf("%s at %s", straight.disturbances[w.by].Name, words(straight.points[w.disturbAt-1])), s.try(t, w), straight)
+	}
+	t.Logf("%d trials", len(wishes))
 }
 
-// tryDisturbed is false if nothing can disturb the world.
-func (s *sweep) tryDisturbed(t *testing.T, w wish) (outcome, bool) {
-	t.Helper()
-	trial := s.open(t)
-	if len(trial.Disturb) == 0 {
-		return outcome{}, false
+// boundaries are the numbers of the points before each step, and of that behind the last one.
+func boundaries(points []run.Point) (out []int) {
+	last := 0
+	for i, p := range points {
+		switch p.At {
+		case run.BeforeDo:
+			out = append(out, i+1)
+		case run.AfterDo:
+			last = i + 1
+		}
 	}
-	w.by %= len(trial.Disturb)
-	return s.tryIn(t, trial, w), true
+	if last > 0 {
+		out = append(out, last)
+	}
+	return out
 }
 
 func (s *sweep) wantAllOrNothing(t *testing.T, what string, out, straight outcome) {
@@ -299,7 +314,7 @@ func (s *sweep) tryIn(t *testing.T, trial Trial, w wish) outcome {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Patience)
 	defer cancel()
-	p := &play{t: t, sweep: s, trial: trial, wish: w, out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel}}
+	p := &play{t: t, sweep: s, trial: trial, wish: w, out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb}}
 	for n := 1; p.out.record == nil; n++ {
 		if n > len(w.dieAt)+1 {
 			t.Fatalf("%+v: %d nodes did not bring it to an end", w, n-1)

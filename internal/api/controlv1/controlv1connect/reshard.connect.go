@@ -77,6 +77,9 @@ const (
 	// ReshardServiceFindLeftoversProcedure is the fully-qualified name of the ReshardService's
 	// FindLeftovers RPC.
 	ReshardServiceFindLeftoversProcedure = "/pelorus.control.v1.ReshardService/FindLeftovers"
+	// ReshardServiceWatchChangesProcedure is the fully-qualified name of the ReshardService's
+	// WatchChanges RPC.
+	ReshardServiceWatchChangesProcedure = "/pelorus.control.v1.ReshardService/WatchChanges"
 )
 
 // ReshardServiceClient is a client for the pelorus.control.v1.ReshardService service.
@@ -107,6 +110,9 @@ type ReshardServiceClient interface {
 	ListStreams(context.Context, *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error)
 	// FindLeftovers looks in the topology and on the servers of all shards for what no workflow owns any more, and removes it if asked.
 	FindLeftovers(context.Context, *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error)
+	// WatchChanges is the change feed of a keyspace: all committed changes of its rows from a cursor on, through failovers and reshards, until the caller ends it. After an error the
+	// caller drops what came behind the last cursor, and asks again from there.
+	WatchChanges(context.Context, *connect.Request[controlv1.WatchChangesRequest]) (*connect.ServerStreamForClient[controlv1.WatchChangesResponse], error)
 }
 
 // NewReshardServiceClient constructs a client for the pelorus.control.v1.ReshardService service. By
@@ -204,6 +210,12 @@ func NewReshardServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(reshardServiceMethods.ByName("FindLeftovers")),
 			connect.WithClientOptions(opts...),
 		),
+		watchChanges: connect.NewClient[controlv1.WatchChangesRequest, controlv1.WatchChangesResponse](
+			httpClient,
+			baseURL+ReshardServiceWatchChangesProcedure,
+			connect.WithSchema(reshardServiceMethods.ByName("WatchChanges")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -223,6 +235,7 @@ type reshardServiceClient struct {
 	backfillLookup    *connect.Client[controlv1.BackfillLookupRequest, controlv1.BackfillLookupResponse]
 	listStreams       *connect.Client[controlv1.ListStreamsRequest, controlv1.ListStreamsResponse]
 	findLeftovers     *connect.Client[controlv1.FindLeftoversRequest, controlv1.FindLeftoversResponse]
+	watchChanges      *connect.Client[controlv1.WatchChangesRequest, controlv1.WatchChangesResponse]
 }
 
 // CreateReshard calls pelorus.control.v1.ReshardService.CreateReshard.
@@ -295,6 +308,11 @@ func (c *reshardServiceClient) FindLeftovers(ctx context.Context, req *connect.R
 	return c.findLeftovers.CallUnary(ctx, req)
 }
 
+// WatchChanges calls pelorus.control.v1.ReshardService.WatchChanges.
+func (c *reshardServiceClient) WatchChanges(ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest]) (*connect.ServerStreamForClient[controlv1.WatchChangesResponse], error) {
+	return c.watchChanges.CallServerStream(ctx, req)
+}
+
 // ReshardServiceHandler is an implementation of the pelorus.control.v1.ReshardService service.
 type ReshardServiceHandler interface {
 	// CreateReshard begins to copy rows from shards that serve to shards that do not.
@@ -323,6 +341,9 @@ type ReshardServiceHandler interface {
 	ListStreams(context.Context, *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error)
 	// FindLeftovers looks in the topology and on the servers of all shards for what no workflow owns any more, and removes it if asked.
 	FindLeftovers(context.Context, *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error)
+	// WatchChanges is the change feed of a keyspace: all committed changes of its rows from a cursor on, through failovers and reshards, until the caller ends it. After an error the
+	// caller drops what came behind the last cursor, and asks again from there.
+	WatchChanges(context.Context, *connect.Request[controlv1.WatchChangesRequest], *connect.ServerStream[controlv1.WatchChangesResponse]) error
 }
 
 // NewReshardServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -416,6 +437,12 @@ func NewReshardServiceHandler(svc ReshardServiceHandler, opts ...connect.Handler
 		connect.WithSchema(reshardServiceMethods.ByName("FindLeftovers")),
 		connect.WithHandlerOptions(opts...),
 	)
+	reshardServiceWatchChangesHandler := connect.NewServerStreamHandler(
+		ReshardServiceWatchChangesProcedure,
+		svc.WatchChanges,
+		connect.WithSchema(reshardServiceMethods.ByName("WatchChanges")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.control.v1.ReshardService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ReshardServiceCreateReshardProcedure:
@@ -446,6 +473,8 @@ func NewReshardServiceHandler(svc ReshardServiceHandler, opts ...connect.Handler
 			reshardServiceListStreamsHandler.ServeHTTP(w, r)
 		case ReshardServiceFindLeftoversProcedure:
 			reshardServiceFindLeftoversHandler.ServeHTTP(w, r)
+		case ReshardServiceWatchChangesProcedure:
+			reshardServiceWatchChangesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -509,4 +538,8 @@ func (UnimplementedReshardServiceHandler) ListStreams(context.Context, *connect.
 
 func (UnimplementedReshardServiceHandler) FindLeftovers(context.Context, *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.ReshardService.FindLeftovers is not implemented"))
+}
+
+func (UnimplementedReshardServiceHandler) WatchChanges(context.Context, *connect.Request[controlv1.WatchChangesRequest], *connect.ServerStream[controlv1.WatchChangesResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.ReshardService.WatchChanges is not implemented"))
 }

@@ -1,19 +1,17 @@
 // Package dump reads the replication stream of a server of either family, from a position, as typed events.
 //
 // It never counts as a replica that acknowledges commits: it sets no variable of semi-synchronous replication, so what it
-// reads may not be acknowledged by anybody yet, and may be lost with the server. It does not connect, does not try again,
+// reads may not be acknowledged by anybody yet, and may be lost with the server. It does not try again,
 // and keeps no position: after an error the caller opens a new connection and goes on from the last transaction that it has
 // taken whole.
 package dump
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -54,92 +52,35 @@ type Config struct {
 	ServerID uint32
 	// Heartbeat is after how long without an event the server says that it lives; 0 means 5 s.
 	Heartbeat time.Duration
+	// Hub is that of the server, or nil if the stream is to keep its own connection.
+	Hub *Hub
 }
 
 // Stream is an open stream, for one goroutine at a time; only Close may come from another.
 type Stream struct {
-	conn    *client.Conn
-	packets *client.Packets
+	cfg     Config
+	ctx     context.Context
+	cancel  context.CancelFunc
 	decoder *event.Decoder
-	watch   *time.Timer
-	silence time.Duration
-	silent  atomic.Bool
+	at      event.Mark
+
+	// mu is held while an event is waited for. The events come by one of own and shared; neither once it is closed.
+	mu     sync.Mutex
+	own    *line
+	shared *tail
 }
 
 // Open asks the server for everything behind a position. The stream owns the connection from then on, and closes it if Open
-// fails. It ends with ctx.
+// fails. It ends with ctx, and must be closed.
 func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
-	s, err := open(ctx, conn, cfg)
+	ctx, cancel := context.WithCancel(ctx)
+	own, err := begin(ctx, conn, cfg)
 	if err != nil {
+		cancel()
 		conn.Close()
 		return nil, fmt.Errorf("open a replication stream: %w", err)
 	}
-	return s, nil
-}
-
-func open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
-	family := gtid.MySQL
-	if conn.IsMariaDB() {
-		family = gtid.MariaDB
-	}
-	if cfg.From.Family() != family {
-		return nil, fmt.Errorf("a %v position for a %v server: %w", cfg.From.Family(), family, gtid.ErrFamily)
-	}
-	if cfg.ServerID == 0 {
-		return nil, errors.New("the reader needs a server id that nobody else has")
-	}
-	if cfg.Heartbeat <= 0 {
-		cfg.Heartbeat = defaultHeartbeat
-	}
-	if _, err := conn.Exec(ctx, session(&cfg)); err != nil {
-		return nil, classify(err)
-	}
-	command, body := request(&cfg)
-	packets, err := conn.Stream(ctx, command, body)
-	if err != nil {
-		return nil, classify(err)
-	}
-	s := &Stream{conn: conn, packets: packets, decoder: event.NewDecoder(), silence: max(silentBeats*cfg.Heartbeat, minSilence)}
-	s.watch = time.AfterFunc(s.silence, func() {
-		s.silent.Store(true)
-		conn.Kill()
-	})
-	s.watch.Stop()
-	return s, nil
-}
-
-// session is the statement that prepares the session: a server sends checksums only to those who say that they know them. A
-// MariaDB server is told the position by variables, and that the reader knows all events (capability 4).
-func session(cfg *Config) string {
-	beat := strconv.FormatInt(cfg.Heartbeat.Nanoseconds(), 10)
-	sql := "SET SESSION net_write_timeout=" + patience
-	for _, side := range []string{"master", "source"} { // MySQL has both words, and will lose the first
-		sql += ", @" + side + "_binlog_checksum=@@global.binlog_checksum, @" + side + "_heartbeat_period=" + beat
-	}
-	if cfg.From.Family() == gtid.MariaDB {
-		sql += ", @mariadb_slave_capability=4, @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" + cfg.From.String() + "'"
-	}
-	return sql
-}
-
-// request makes the command: of MySQL flags (2), the server id (4), an empty file name (4 for its length), the position 4
-// in it (8) and the set with its length before it (4); of MariaDB the position (4), flags (2) and the server id (4).
-// (MySQL's and MariaDB's pages on COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID.)
-func request(cfg *Config) (command byte, body []byte) {
-	const start, annotate = 4, 2
-	set, ok := cfg.From.Set()
-	if !ok {
-		body = binary.LittleEndian.AppendUint32(nil, start)
-		body = binary.LittleEndian.AppendUint16(body, annotate)
-		return wire.ComBinlogDump, binary.LittleEndian.AppendUint32(body, cfg.ServerID)
-	}
-	data := set.AppendBinary(nil)
-	body = binary.LittleEndian.AppendUint16(nil, 0)
-	body = binary.LittleEndian.AppendUint32(body, cfg.ServerID)
-	body = binary.LittleEndian.AppendUint32(body, 0)
-	body = binary.LittleEndian.AppendUint64(body, start)
-	body = binary.LittleEndian.AppendUint32(body, uint32(len(data)))
-	return wire.ComBinlogDumpGTID, append(body, data...)
+	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: event.NewDecoder(), own: own}, nil
 }
 
 // Next waits for the next event, which is valid until the next call. Heartbeats are events too. After an error the stream
@@ -147,45 +88,69 @@ func request(cfg *Config) (command byte, body []byte) {
 func (s *Stream) Next() (*event.Event, error) {
 	for {
 		e, err := s.decoder.Next()
-		if err != nil {
-			s.conn.Close()
-			return nil, fmt.Errorf("read the replication stream: %w", err)
-		}
-		if e != nil {
+		if e != nil && err == nil {
 			return e, nil
 		}
-		p, err := s.read()
+		var p []byte
+		if err == nil {
+			p, err = s.read()
+		}
 		if err != nil {
-			s.conn.Close()
+			s.Close()
 			return nil, fmt.Errorf("read the replication stream: %w", err)
 		}
 		s.decoder.Feed(p)
 	}
 }
 
-// read returns the next event's bytes.
+// read returns the next event's bytes, by the hub's connection if it can.
 func (s *Stream) read() ([]byte, error) {
-	s.watch.Reset(s.silence)
-	p, err := s.packets.Next()
-	s.watch.Stop()
-	switch {
-	case err != nil && s.silent.Load():
-		return nil, fmt.Errorf("the server sent nothing for %v: %w", s.silence, ErrLost)
-	case err != nil:
-		return nil, classify(err)
-	case p[0] != 0:
-		return nil, fmt.Errorf("the server ended the stream: %w", ErrLost)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.own != nil && s.cfg.Hub != nil && s.own.upToDate() {
+		if s.shared = s.cfg.Hub.join(s.own.locator.Mark()); s.shared != nil {
+			s.own.close()
+			s.own = nil
+		}
 	}
-	return p[1:], nil
+	if s.shared != nil {
+		p, err := s.shared.next(s.ctx)
+		if !errors.Is(err, errOvertaken) {
+			s.at = s.shared.at
+			return p, err
+		}
+		s.shared.leave()
+		s.shared = nil
+		if s.own, err = resume(s.ctx, s.cfg.Hub.cfg.Dial, s.at, s.cfg); err != nil {
+			return nil, err
+		}
+	}
+	if s.own == nil {
+		return nil, fmt.Errorf("it was closed: %w", ErrLost)
+	}
+	p, _, err := s.own.next()
+	s.at = s.own.locator.Mark()
+	return p, err
 }
+
+// Mark is behind the last event in the server's files; behind all of a compressed transaction.
+func (s *Stream) Mark() event.Mark { return s.at }
 
 // Format returns what the stream has said last about its server.
 func (s *Stream) Format() event.Format { return s.decoder.Format() }
 
 // Close ends the stream and closes its connection; Next returns an error.
-func (s *Stream) Close() error {
-	s.watch.Stop()
-	return s.conn.Kill()
+func (s *Stream) Close() {
+	s.cancel()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.own != nil {
+		s.own.close()
+	}
+	if s.shared != nil {
+		s.shared.leave()
+	}
+	s.own, s.shared = nil, nil
 }
 
 // classify adds one of the package's errors to those of the server and the connection.

@@ -292,7 +292,7 @@ func FuzzDecode(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
-		d := event.NewDecoder()
+		d, l := event.NewDecoder(), event.NewLocator()
 		var mem []byte
 		for len(in) >= 5 {
 			n := min(int(binary.LittleEndian.Uint32(in)), len(in)-5)
@@ -301,6 +301,9 @@ func FuzzDecode(f *testing.F) {
 			binary.LittleEndian.PutUint32(p[9:], uint32(19+n))
 			p = append(p, in[5:5+n]...)
 			in = in[5+n:]
+			if _, err := l.Pass(p); err != nil {
+				known(t, err)
+			}
 			d.Feed(p)
 			for {
 				e, err := d.Next()
