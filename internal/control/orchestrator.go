@@ -39,10 +39,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// abandoned is how long nothing must have happened to a workflow for a node to take it over whose share it is not: the node whose
-// share it is may be of a release that does not know its steps.
-const abandoned = 10 * time.Second
-
 // orchestrator is what of a control node works by itself: it hears of all tablets, shares the shards with the other nodes, finds what
 // is wrong, and performs workflows.
 type orchestrator struct {
@@ -142,7 +138,8 @@ func (o *orchestrator) mine(w *workflowv1.Workflow, idle time.Duration) bool {
 			thing = shard
 		}
 	}
-	return o.member.Owns(thing) || !o.observe && idle > abandoned
+	owner := o.member.Owns(thing)
+	return (owner || !o.observe) && share.TakesOver(owner, share.Deaf(o.fleet.Shard(thing)), idle)
 }
 
 // run works until ctx ends.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/share"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -13,9 +14,8 @@ import (
 const (
 	// nodeKeys is where control nodes are registered.
 	nodeKeys = "nodes/"
-	// ownedAfter and abandoned are how long nothing must have happened to a workflow until the shard's owner takes it over, and until any
-	// node does. Who has begun it works on it at once.
-	ownedAfter, abandoned = time.Second, 10 * time.Second
+	// ownedAfter is how long nothing must have happened to a workflow until the shard's owner has looked. Who has begun it works on it at once.
+	ownedAfter = time.Second
 )
 
 // register keeps a node registered, as share.Member does.
@@ -78,5 +78,9 @@ func (n *node) takes(e topo.WorkflowEntry) bool {
 	}
 	idle := n.w.Now() - n.seen[id].at
 	why, _ := n.elsewhere()
-	return why == "" && idle >= ownedAfter || idle >= abandoned
+	var heard []evidence.Observation
+	for _, t := range n.w.tablets {
+		heard = append(heard, n.streams[t].obs)
+	}
+	return idle >= ownedAfter && share.TakesOver(why == "", share.Deaf(heard), idle)
 }

@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -288,6 +289,19 @@ func (f *Fleet) Keyspaces() map[string]*topo.KeyspaceView {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.keyspaces)
+}
+
+// Shard observes the tablets of KEYSPACE/SHARD; none if there is no such shard.
+func (f *Fleet) Shard(path string) (out []evidence.Observation) {
+	keyspace, shard, _ := strings.Cut(path, "/")
+	if view := f.Keyspaces()[keyspace]; view != nil {
+		for _, t := range view.Tablets {
+			if t.GetShard() == shard {
+				out = append(out, f.Observe(t))
+			}
+		}
+	}
+	return out
 }
 
 // Observe puts the newest report beside a tablet's record.

@@ -12,11 +12,30 @@ import (
 	"hash/fnv"
 	"slices"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 )
 
 // Patience is how long the node that comes second leaves to the owner what is due; the third waits twice as long, and so on. It is longer
 // than an owner needs that is well: 0.1 s until it looks, 3 s for the slowest hook that may refuse, and 1 s for the record.
 const Patience = 5 * time.Second
+
+// Abandoned is how long nothing must have happened to a workflow for a node to take it over whose share it is not: the owner may be of a release that does not know its steps, or deaf.
+const Abandoned = 10 * time.Second
+
+// TakesOver says whether a node goes on with a workflow on which nobody works, and to which nothing has happened for so long. One that is deaf to the workflow's shard comes after all
+// others, also if it is the owner: it would only make that fail.
+func TakesOver(owner, deaf bool, idle time.Duration) bool {
+	if deaf {
+		return idle > 2*Abandoned
+	}
+	return owner || idle > Abandoned
+}
+
+// Deaf says that nothing comes from the hosts of a shard's tablets, not even that nobody listens there.
+func Deaf(tablets []evidence.Observation) bool {
+	return len(tablets) > 0 && !slices.ContainsFunc(tablets, func(o evidence.Observation) bool { return o.Unreachable == "" || o.Refused })
+}
 
 // Owner is which of the nodes owns a thing, such as KEYSPACE/SHARD; empty without nodes. Any node comes to the same answer from the
 // same nodes, in whatever order. It is the highest random weight: of n nodes one that goes moves an n-th of the things.

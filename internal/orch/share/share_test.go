@@ -12,6 +12,7 @@ import (
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/share"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -221,4 +222,25 @@ func TestMembers(t *testing.T) {
 			t.Fatalf("the topology is back: %d nobody's, %d one's, %d several's", none, one, several)
 		}
 	})
+}
+
+// TestTakesOver: the owner goes on at once with what was left, any other node later, and one that hears nothing of the shard last of all.
+func TestTakesOver(t *testing.T) {
+	silent, refused, heard := evidence.Observation{Unreachable: "timeout"}, evidence.Observation{Unreachable: "refused", Refused: true}, evidence.Observation{}
+	for name, tt := range map[string]struct {
+		owner   bool
+		tablets []evidence.Observation
+		after   time.Duration
+	}{
+		"the owner":                    {true, []evidence.Observation{silent, heard}, 0},
+		"the owner of no shard":        {true, nil, 0},
+		"the owner, whom hosts refuse": {true, []evidence.Observation{silent, refused}, 0},
+		"another one":                  {false, []evidence.Observation{heard}, share.Abandoned},
+		"a deaf owner":                 {true, []evidence.Observation{silent, silent}, 2 * share.Abandoned},
+	} {
+		deaf := share.Deaf(tt.tablets)
+		if !share.TakesOver(tt.owner, deaf, tt.after+1) || tt.after > 0 && share.TakesOver(tt.owner, deaf, tt.after) {
+			t.Errorf("%s does not take over after %v", name, tt.after)
+		}
+	}
 }
