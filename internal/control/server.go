@@ -96,7 +96,7 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestration(), opts...))
-	mount(controlv1connect.NewReshardServiceHandler(resharding.Service{Rows: moves.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: steps, Changes: s.Agents.Changes}, opts...))
+	mount(controlv1connect.NewReshardServiceHandler(resharding.Service{Rows: moves.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: steps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
 	mount("GET /{$}", web.Page(s.page))
 	return mux
 }

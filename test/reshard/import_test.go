@@ -34,15 +34,18 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// TestImportOlder is TestImport from older releases of MySQL with their own defaults, and with tables of all kinds.
+// TestImportOlder is TestImport from other releases with their own defaults, and with tables of all kinds.
 func TestImportOlder(t *testing.T) {
 	if len(servers.Older()) == 0 {
-		t.Skip("Debian has no older servers: name some by PELORUS_OLDER_MYSQLD (CONTRIBUTING.md says where they are to be had)")
+		t.Skip("no servers of other releases are installed: name some by PELORUS_OLDER_MYSQLD (CONTRIBUTING.md says where they are to be had)")
 	}
-	// By default they take no packets as large as the largest rows.
+	// By default they take no packets as large as the largest rows, and MariaDB 10.5 has no UUID.
 	tables := slices.DeleteFunc(slices.Clone(traps), func(tr trap) bool { return tr.only == servers.MariaDB || tr.name == "large" })
 	for _, program := range servers.Older() {
-		t.Run(filepath.Base(filepath.Dir(filepath.Dir(program))), func(t *testing.T) { bringIn(t, servers.StartForeign(t, program), servers.MySQL, tables) })
+		t.Run(filepath.Base(filepath.Dir(filepath.Dir(program))), func(t *testing.T) {
+			family := servers.FamilyOf(program)
+			bringIn(t, servers.StartForeign(t, program), family, tables)
+		})
 	}
 }
 

@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/vschemas"
 	"github.com/pelorusdb/pelorus/internal/reshard/backfill"
+	"github.com/pelorusdb/pelorus/internal/reshard/changes"
 	"github.com/pelorusdb/pelorus/internal/reshard/materialize"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
@@ -96,6 +98,17 @@ func TestSweepRelatives(t *testing.T) {
 					return errors.Join(w.sql(low, "TRUNCATE parcel_name"), w.sql(high, "TRUNCATE parcel_name"))
 				})
 			}, begin(run.Request{ID: id, Kind: backfill.Kind, Title: "test", By: "a test", Spec: &reshardv1.BackfillSpec{Keyspace: proto.String("shop"), Vindex: proto.String("by_name")}}), w.filled)
+
+			t.Run("a feed ends on a shard that has ceased to serve without a word", func(t *testing.T) {
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				err := changes.Deps{Rows: deps, Agent: w.dialer.Changes}.Watch(ctx, &controlv1.WatchChangesRequest{Keyspace: proto.String(main)}, func(*controlv1.WatchChangesResponse) error {
+					return w.topo.UpdateShard(ctx, main, one, func(s *topov1.Shard) error { s.Serving = proto.Bool(false); return nil })
+				})
+				if !strings.Contains(err.Error(), "serves no more") {
+					t.Error(err)
+				}
+			})
 		})
 	}
 }

@@ -1,7 +1,9 @@
 package servers
 
 import (
+	"bytes"
 	"context"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -12,17 +14,43 @@ import (
 	"time"
 )
 
-// Older are the server programs of older releases of MySQL that PELORUS_OLDER_MYSQLD names, separated by colons; none without it.
+// Older are the server programs of other releases of MySQL and MariaDB that PELORUS_OLDER_MYSQLD names, separated by colons; none without it.
 func Older() []string { return filepath.SplitList(os.Getenv("PELORUS_OLDER_MYSQLD")) }
 
-// StartForeign starts a MySQL server of any release from 5.7 on as its owner would: with its own defaults, and only what it takes to follow its
+// FamilyOf is the family of a server program, by its name.
+func FamilyOf(program string) string {
+	if filepath.Base(program) == "mariadbd" {
+		return MariaDB
+	}
+	return MySQL
+}
+
+// firstTables are the statements that make MariaDB's own database, from the files that come with it.
+func firstTables(t testing.TB, share string) io.Reader {
+	t.Helper()
+	all := bytes.NewBufferString("CREATE DATABASE IF NOT EXISTS mysql;\nUSE mysql;\nSET @auth_root_socket = NULL;\n")
+	for _, part := range []string{"system_tables", "performance_tables", "system_tables_data"} {
+		files, _ := filepath.Glob(filepath.Join(share, "*_"+part+".sql")) // the pattern is well formed
+		if len(files) != 1 {
+			t.Fatalf("%s has %d files with MariaDB's %s", share, len(files), part)
+		}
+		text, err := os.ReadFile(files[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		all.Write(text)
+	}
+	return all
+}
+
+// StartForeign starts a server of any release from MySQL 5.7 or MariaDB 10.4 on as its owner would: with its own defaults, and only what it takes to follow its
 // rows. It returns HOST:PORT, where root may do everything without a password. The server is killed and removed when the test ends.
 func StartForeign(t testing.TB, program string) (addr string) {
 	t.Helper()
 	dir, port := TempDir(t), strconv.Itoa(FreePort(t))
-	log := filepath.Join(dir, "error.log")
+	log, share := filepath.Join(dir, "error.log"), filepath.Join(program, "../../share/mysql")
 	command := func(ctx context.Context, more ...string) *exec.Cmd {
-		args := []string{"--no-defaults", "--lc-messages-dir=" + filepath.Join(program, "../../share/mysql"), "--datadir=" + filepath.Join(dir, "data"), "--tmpdir=" + dir, "--log-error=" + log}
+		args := []string{"--no-defaults", "--lc-messages-dir=" + share, "--datadir=" + filepath.Join(dir, "data"), "--tmpdir=" + dir, "--log-error=" + log}
 		if os.Geteuid() == 0 {
 			args = append(args, "--user=root")
 		}
@@ -37,11 +65,19 @@ func StartForeign(t testing.TB, program string) (addr string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), startTime)
 	defer cancel()
-	if err := command(ctx, "--initialize-insecure").Run(); err != nil {
+	first, own := command(ctx, "--initialize-insecure"), []string{"--loose-mysqlx=OFF", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"}
+	if FamilyOf(program) == MariaDB {
+		first, own = command(ctx, "--bootstrap"), []string{"--binlog-format=ROW"}
+		first.Stdin = firstTables(t, share)
+	}
+	if err := os.Mkdir(filepath.Join(dir, "data"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := first.Run(); err != nil {
 		fail(err)
 	}
-	server := command(t.Context(), "--bind-address=127.0.0.1", "--port="+port, "--socket="+filepath.Join(dir, "socket"), "--loose-mysqlx=OFF",
-		"--server-id=1", "--log-bin=binlog", "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-bin-trust-function-creators=ON")
+	server := command(t.Context(), append(own, "--bind-address=127.0.0.1", "--port="+port, "--socket="+filepath.Join(dir, "socket"),
+		"--server-id=1", "--log-bin=binlog", "--log-bin-trust-function-creators=ON")...)
 	if err := server.Start(); err != nil {
 		fail(err)
 	}

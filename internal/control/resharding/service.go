@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -18,6 +19,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/apierror"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/reshard/changes"
 	"github.com/pelorusdb/pelorus/internal/reshard/materialize"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
@@ -38,6 +40,7 @@ type Service struct {
 	// Rows is what workflows that move rows work with.
 	Rows      moves.Deps
 	Workflows *run.Runner
+	Log       *slog.Logger
 	// Changes is the way to the change feeds of a tablet's agent.
 	Changes func(*topov1.Tablet) changev1connect.ChangeServiceClient
 	// Steps turns what was done to single targets into the API's form.
@@ -82,7 +85,11 @@ func (s Service) CreateReshard(ctx context.Context, req *connect.Request[control
 
 // WatchChanges implements the API.
 func (s Service) WatchChanges(ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest], out *connect.ServerStream[controlv1.WatchChangesResponse]) error {
-	return apierror.Of(changes.Deps{Rows: s.Rows, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send))
+	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
+	log.InfoContext(ctx, "change_feed_begun")
+	err := changes.Deps{Rows: s.Rows, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
+	log.InfoContext(ctx, "change_feed_ended", obs.Err(err))
+	return apierror.Of(err)
 }
 
 // CreateMoveTables implements the API.

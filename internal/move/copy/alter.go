@@ -44,10 +44,16 @@ const othersEvery = 100 * time.Millisecond
 
 // Alterations is what a target remembers of the statements that a stream has brought. They can't commit with its position, so they are written down before.
 type Alterations struct {
-	// Altered counts those that were run, by table.
-	Altered map[string]int `json:"altered,omitempty"`
+	// Altered are those that were run, by table.
+	Altered map[string]Altered `json:"altered,omitempty"`
 	// Altering is the one before which the stream stands; nil if there is none.
 	Altering *Altering `json:"altering,omitempty"`
+}
+
+// Altered counts the statements that were run on a table, and has the digest of the last one.
+type Altered struct {
+	Count int    `json:"count"`
+	Last  string `json:"last"`
 }
 
 // Altering is a statement that may have been run or not.
@@ -92,7 +98,8 @@ func (c *copier) byPolicy(txn *feed.Txn[[]Change], q feed.Statement, refusal err
 	case c.OnDDL == IgnoreDDL:
 		return nil
 	}
-	if why := unfit(q.Text, mode, c.Tables[at].Fixed); why != "" {
+	merges := !c.Tables[at].Whole && slices.ContainsFunc(c.Targets, func(t Target) bool { return len(t.Others) > 0 })
+	if why := unfit(q.Text, mode, c.Tables[at].Fixed, merges); why != "" {
 		return fmt.Errorf("%w (it is never applied, since it %s)", refusal, why)
 	}
 	if c.OnDDL == StopAtDDL {
@@ -105,15 +112,22 @@ var (
 	quotedName   = regexp.MustCompile("`[^`]*`|\"[^\"]*\"")
 	primaryIndex = regexp.MustCompile("(?i)\\b(INDEX|KEY)\\s*[`\"]PRIMARY[`\"]")
 	// unfitWords make of a table one that can't be followed, or do something else on each server.
-	unfitWords = regexp.MustCompile(`(?i)\b(PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|(?:DROP|TRUNCATE)\s+PARTITION|ENGINE(?:\s*=\s*|\s+)\w*)`)
+	unfitWords = regexp.MustCompile(`(?i)\b(?:(?:PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|CONVERT|(?:DROP|TRUNCATE)\s+PARTITION|NEXT\s+VALUE)\b|` +
+		`(?:UUID\w*|SYS_GUID|RAND\w*|SYSDATE|NEXTVAL|\w*USER|CONNECTION_ID|DATABASE)\s*\(|ENGINE\b\s*=?\s*\w*)`)
+	// addsTime finds a new column that may be filled with the present time.
+	addsTime = regexp.MustCompile(`(?is)\bADD\b.*\bDEFAULT\b.*\b(?:CURRENT_(?:TIME|DATE)|LOCALTIME|UTC_(?:TIME|DATE)|(?:NOW|CURDATE|CURTIME|UNIX_TIMESTAMP)\s*\()`)
 	// changed finds the columns that are changed.
-	changed = regexp.MustCompile("(?i)\\b(?:CHANGE|MODIFY|DROP|RENAME)\\b\\s*(?:COLUMN\\b\\s*)?(?:IF\\s+EXISTS\\b\\s*)?[`\"]?([^`\"\\s,]+)")
+	changed = regexp.MustCompile("(?i)\\b(?:CHANGE|MODIFY|DROP|RENAME)\\b\\s*(?:COLUMN\\b\\s*)?(?:IF\\s+EXISTS\\b\\s*)?(?:[`\"]?[^`\"\\s,.]*[`\"]?\\s*\\.\\s*)*[`\"]?([^`\"\\s,.]+)")
 )
 
-// unfit says why a statement is not applied; "" if it is. fixed are the columns that must stay as they are.
-func unfit(text string, mode parse.Mode, fixed []string) string {
+// unfit says why a statement is not applied; "" if it is. fixed are the columns that must stay as they are; merges says that a target has several sources.
+func unfit(text string, mode parse.Mode, fixed []string, merges bool) string {
 	text = blank(text, mode, parse.SlotComment, parse.SlotString)
-	for _, word := range unfitWords.FindAllString(quotedName.ReplaceAllString(primaryIndex.ReplaceAllString(text, "PRIMARY"), ""), -1) {
+	words := quotedName.ReplaceAllString(primaryIndex.ReplaceAllString(text, "PRIMARY"), " ")
+	if merges && addsTime.MatchString(words) {
+		return "gives rows the present time, which is another one on each source"
+	}
+	for _, word := range unfitWords.FindAllString(words, -1) {
 		if !strings.HasSuffix(strings.ToUpper(word), "INNODB") {
 			return "says " + strings.TrimSpace(word)
 		}
@@ -177,7 +191,7 @@ func (c *copier) alterOne(ctx context.Context, a *alteration, at int, before, be
 		return err
 	}
 	defer conn.Close()
-	if now.Altering == nil || now.Altering.At != digest(before) { // an earlier one may have been ignored in the end
+	if now.Altering == nil {
 		was, err := definition(ctx, conn, table)
 		if err != nil {
 			return err
@@ -211,8 +225,8 @@ func (c *copier) alterOne(ctx context.Context, a *alteration, at int, before, be
 			return err
 		}
 	}
-	now.Altered, now.Altering = maps.Collect(maps.All(now.Altered)), nil
-	now.Altered[table.Name]++
+	now.Altered = maps.Collect(maps.All(now.Altered))
+	now.Altered[table.Name], now.Altering = Altered{now.Altered[table.Name].Count + 1, now.Altering.Statement}, nil
 	return c.note(ctx, at, behind, now)
 }
 
@@ -225,20 +239,52 @@ func (c *copier) note(ctx context.Context, at int, position string, p Progress) 
 	return c.writers[at].Write(ctx, nil, position, text)
 }
 
+// standing is where another stream into a target is, seen from one that stands before a statement.
+type standing uint8
+
+const (
+	coming standing = iota // it may still come to the statement
+	beside                 // it stands before the same
+	past                   // it has it behind it
+	astray                 // they never meet
+)
+
+// stands says where another stream is. shared says whether a table gets rows from both.
+func (own Alterations) stands(other Alterations, shared func(table string) bool) standing {
+	table, statement := own.Altering.Table, own.Altering.Statement
+	ahead := func(table string) int { return other.Altered[table].Count - own.Altered[table].Count }
+	switch at := other.Altering; {
+	case ahead(table) == 1 && other.Altered[table].Last == statement:
+		return past
+	case ahead(table) > 0, ahead(table) < -1:
+		return astray
+	case at == nil, !shared(at.Table):
+		return coming
+	case ahead(at.Table) == -1 && own.Altered[at.Table].Last == at.Statement: // it is about to find that this was run
+		return coming
+	case ahead(table) == 0 && at.Table == table && at.Statement == statement:
+		return beside
+	}
+	return astray
+}
+
 // meet waits until other streams into a target stand before the same statement as this one, and says whether one of them is behind it already.
 func (c *copier) meet(ctx context.Context, conn *client.Conn, others []string, own Alterations) (done bool, err error) {
 	table := own.Altering.Table
+	shared := func(name string) bool {
+		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.Whole })
+	}
 	for len(others) > 0 {
 		other, err := ReadProgress(ctx, conn, others[0])
-		switch {
-		case err != nil:
+		if err != nil {
 			return false, err
-		case other.Altered[table] > own.Altered[table]:
+		}
+		switch own.stands(other.Alterations, shared) {
+		case past:
 			return true, nil
-		case other.Altered[table] == own.Altered[table] && other.Altering != nil && other.Altering.Table == table:
-			if other.Altering.Statement != own.Altering.Statement {
-				return false, fmt.Errorf("%w: the stream %s has another one for the same table", ErrAltered, others[0])
-			}
+		case astray:
+			return false, fmt.Errorf("%w: the stream %s has other statements, or the same in another order; alter the targets by hand, and `resume --on-ddl=ignore`", ErrAltered, others[0])
+		case beside:
 			others = others[1:]
 			continue
 		}
@@ -265,7 +311,7 @@ func (c *copier) run(ctx context.Context, conn *client.Conn, stream string, a *a
 	// The modes that MySQL 5.7 had and later releases refuse: bits 8 to 17, and 28.
 	const removed = 0x3ff<<8 | 1<<28
 	was := a.query.Session
-	settings := fmt.Sprintf("SET timestamp = %d", a.at.Unix())
+	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), was.Microseconds) // servers read it as a double, and may cut that off
 	if !conn.IsMariaDB() {
 		was.SQLMode &^= removed
 	}

@@ -96,7 +96,7 @@ func TestOnDDL(t *testing.T) {
 			const twice = "ALTER TABLE shop.item ADD KEY (name)"
 			ddl := b.dial(b.source)
 			b.run(ddl, "USE shop", twice, "SET NAMES latin1, sql_mode = 'ANSI_QUOTES', time_zone = '+02:00'",
-				"ALTER TABLE \"item\" ADD \"note\" VARCHAR(9) DEFAULT '\xe9' FIRST, ADD seen TIMESTAMP NULL DEFAULT '2026-01-01 12:00:00', DROP kind",
+				"ALTER TABLE \"item\" ADD \"note\" VARCHAR(9) DEFAULT '\xe9' FIRST, ADD seen TIMESTAMP NULL DEFAULT '2026-01-01 12:00:00', DROP kind, ADD made DATETIME(6) DEFAULT NOW(6)",
 				"CREATE INDEX by_price ON item (price)", "DROP INDEX by_price ON shop.item", "ALTER TABLE item MODIFY u BIGINT")
 			// It dies when the first is written down, and one target has run it.
 			dying, die := context.WithCancel(t.Context())

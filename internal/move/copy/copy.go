@@ -259,15 +259,18 @@ func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress
 	if err != nil || len(rows) != 1 {
 		return p, fmt.Errorf("ask how far the stream %s is: %w", id, cmp.Or(err, apply.ErrSuperseded))
 	}
-	return parseProgress(id, rows[0][2].String())
+	return parseProgress(id, rows[0][1].String(), rows[0][2].String())
 }
 
-func parseProgress(id, text string) (p Progress, err error) {
+func parseProgress(id, position, text string) (p Progress, err error) {
 	if text == "" {
 		return p, nil
 	}
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		return p, fmt.Errorf("the progress of the stream %s: %w", id, err)
+	}
+	if p.Altering != nil && p.Altering.At != digest(position) { // it was ignored in the end
+		p.Altering = nil
 	}
 	return p, nil
 }
@@ -300,7 +303,7 @@ func (c *copier) take(ctx context.Context) (from gtid.Position, err error) {
 		if err != nil {
 			return from, fmt.Errorf("the position of the stream %s: %w", t.Stream, err)
 		}
-		p, err := parseProgress(t.Stream, progress)
+		p, err := parseProgress(t.Stream, position, progress)
 		if err != nil {
 			return from, err
 		}

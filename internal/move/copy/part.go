@@ -81,7 +81,7 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 		if progress.After != nil {
 			c.part = fit(len(p.rows), p.bytes, time.Since(began))
 		}
-		if c.Pace == nil || c.within { // who rests leaves no transaction open
+		if c.Pace == nil || c.within || c.now.Copied { // who rests leaves no transaction open
 			continue
 		}
 		rest := time.Now()

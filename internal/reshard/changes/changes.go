@@ -28,8 +28,10 @@ import (
 )
 
 const (
-	// silence is how long an agent may say nothing; it speaks twice a second.
-	silence = 5 * time.Second
+	// silence is how long an agent may say nothing; it speaks twice a second. Before its first word, firstWord, MariaDB may have to read a file of its log.
+	silence, firstWord = 5 * time.Second, 30 * time.Second
+	// servesEvery is the pause between two looks whether a shard that is read still serves.
+	servesEvery = 5 * time.Second
 	// retryPause is between two attempts to read a shard, patience for how long these may fail: many failovers.
 	retryPause, patience = 200 * time.Millisecond, time.Minute
 	// idleEvery is how often a cursor is sent while nothing changes.
@@ -108,8 +110,8 @@ func (w *watch) now(ctx context.Context, keyspace string, keys vindex.KeyRange) 
 		return err
 	}
 	for _, name := range names {
-		s := &changev1.ShardPosition{Shard: &name}
-		if err := w.persist(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) { s.Position = r.Position; return true, nil }, nil); err != nil {
+		s, err := w.present(ctx, name)
+		if err != nil {
 			return err
 		}
 		w.at.Shards = append(w.at.Shards, s)
@@ -119,6 +121,12 @@ func (w *watch) now(ctx context.Context, keyspace string, keys vindex.KeyRange) 
 		return cmp.Or(err, fmt.Errorf("%w: other shards have begun to serve just now: ask again", topo.ErrConflict))
 	}
 	return nil
+}
+
+// present is where a shard is now.
+func (w *watch) present(ctx context.Context, shard string) (*changev1.ShardPosition, error) {
+	s := &changev1.ShardPosition{Shard: &shard}
+	return s, w.persist(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) { s.Position = r.Position; return true, nil }, nil)
 }
 
 // serving are the shards that serve any keys of a range, at least one.
@@ -147,9 +155,12 @@ func (w *watch) arrange(ctx context.Context) {
 
 // follow passes on the changes of a shard until others serve in its place, or the feed fails.
 func (w *watch) follow(ctx context.Context, s *changev1.ShardPosition) {
-	within := false
+	within, end := false, &ending{watch: w, shard: s.GetShard(), looked: time.Now()}
 	err := w.persist(ctx, s, func(r *changev1.ReadChangesResponse) (over bool, err error) {
 		if !within {
+			if err := end.passed(ctx, s.GetPosition()); err != nil {
+				return false, err
+			}
 			w.mu.Lock()
 		}
 		if within = r.Position == nil; !within {
@@ -197,9 +208,13 @@ type takeError struct{ error }
 func (w *watch) persist(ctx context.Context, s *changev1.ShardPosition, take func(*changev1.ReadChangesResponse) (over bool, err error), within *bool) error {
 	path, heard := w.at.GetKeyspace()+"/"+s.GetShard(), time.Now()
 	for {
+		responses := 0
 		err := w.read(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
-			defer func() { heard = time.Now() }()
-			return take(r)
+			over, err := take(r)
+			if responses++; responses > 1 { // the first comes before anything was read
+				heard = time.Now()
+			}
+			return over, err
 		})
 		taking, taken := errors.AsType[takeError](err)
 		switch code := connect.CodeOf(err); {
@@ -226,7 +241,7 @@ func (w *watch) persist(ctx context.Context, s *changev1.ShardPosition, take fun
 func (w *watch) read(ctx context.Context, s *changev1.ShardPosition, take func(*changev1.ReadChangesResponse) (bool, error)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silent := time.AfterFunc(silence, cancel)
+	silent := time.AfterFunc(firstWord, cancel)
 	defer silent.Stop()
 	p, err := servers.Find(ctx, w.Rows.Topo, w.at.GetKeyspace(), s.GetShard())
 	if err != nil {

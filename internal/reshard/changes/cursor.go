@@ -19,7 +19,7 @@ type cursor struct {
 	keys vindex.KeyRange
 }
 
-// parseCursor reads what String has written.
+// parseCursor reads what text has written.
 func parseCursor(text string) (*cursor, error) {
 	c := &cursor{Cursor: new(changev1.Cursor)}
 	raw, err := base64.RawURLEncoding.DecodeString(text)

@@ -2,6 +2,7 @@ package moves
 
 import (
 	"context"
+	"fmt"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -65,6 +66,11 @@ func (j *Job) resume(args *reshardv1.ResumeArgs) []run.Step {
 		m, err := j.known(ctx, w)
 		if err != nil {
 			return err
+		}
+		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY && !j.EarlyIndexes {
+			if err := j.copied(ctx, w, m); err != nil {
+				return fmt.Errorf("statements can be applied only to copies that have their indexes; `cancel`, and `create --on-ddl=apply`, has them from the beginning: %w", err)
+			}
 		}
 		return j.allows(ctx, m, args.GetOnDdl())
 	}

@@ -23,6 +23,7 @@ var logging = []struct{ name, want, cure string }{
 	{"binlog_row_image", "FULL", "SET GLOBAL binlog_row_image = 'FULL', and let applications connect again"},
 	{"log_bin_trust_function_creators", "ON", "SET GLOBAL log_bin_trust_function_creators = ON, with which Pelorus' accounts can close tables by triggers"},
 	{"binlog_row_value_options", "", "SET GLOBAL binlog_row_value_options = '', and let applications connect again"},
+	{"binlog_alter_two_phase", "OFF", "SET GLOBAL binlog_alter_two_phase = OFF, and let applications connect again"},
 	{"gtid_mode", "ON", "SET GLOBAL enforce_gtid_consistency = ON, and then gtid_mode = OFF_PERMISSIVE, ON_PERMISSIVE and ON, one after the other"},
 }
 
@@ -31,7 +32,7 @@ const errMayNotAsk = 1401
 
 // logged refuses a server whose binary log does not say all about rows: one that Pelorus has not started itself.
 func logged(ctx context.Context, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'binlog_format', 'binlog_row_image', 'binlog_row_value_options', 'gtid_mode', 'log_bin_trust_function_creators')")
+	_, rows, err := conn.QueryAll(ctx, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'binlog_format', 'binlog_row_image', 'binlog_row_value_options', 'binlog_alter_two_phase', 'gtid_mode', 'log_bin_trust_function_creators')")
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,8 @@ type Query struct {
 	// Client, Connection and Server are the numbers of the collations of character_set_client, collation_connection and
 	// collation_server; 0 is not known. Text is in Client's character set.
 	Client, Connection, Server uint16
+	// Microseconds are those of the event's time; 0 if the statement does not depend on them.
+	Microseconds uint32
 	// TimeZone is the session's time_zone; nil if the statement does not depend on it.
 	TimeZone []byte
 }
@@ -99,7 +101,7 @@ func (b *Query) variables(c *cursor) {
 		case varTimeNames, varDatabaseSet:
 			c.u16()
 		case varMicroseconds, varMariaMicros:
-			c.take(3)
+			b.Microseconds = uint32(c.u16()) | uint32(c.u8())<<16
 		case varFlags, varAutoIncrement, varWritten:
 			c.u32()
 		case varTableMap, varMariaXID:
