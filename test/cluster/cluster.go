@@ -323,3 +323,13 @@ func (c *Cluster) showLogs() {
 		fmt.Fprintf(c.t.Output(), "the end of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-lines):], "\n"))
 	}
 }
+
+// Mortal builds the control node that dies when it is told to (test/mortal), and returns its path.
+func Mortal(t testing.TB) string {
+	t.Helper()
+	out := filepath.Join(servers.TempDir(t), "mortal")
+	if text, err := exec.Command("go", "build", "-o", out, "github.com/pelorusdb/pelorus/test/mortal").CombinedOutput(); err != nil {
+		t.Fatalf("build the mortal control node: %v\n%s", err, text)
+	}
+	return out
+}

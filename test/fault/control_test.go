@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -16,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/share"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/mortal/order"
-	"github.com/pelorusdb/pelorus/test/servers"
 	"github.com/pelorusdb/pelorus/test/site"
 
 	"google.golang.org/protobuf/proto"
@@ -127,17 +125,6 @@ func (s *stage) controlsAnswer() {
 			return err
 		})
 	}
-}
-
-// mortalProgram builds the control node that dies when it is told to.
-func mortalProgram(t testing.TB) string {
-	t.Helper()
-	out := filepath.Join(servers.TempDir(t), "mortal")
-	cmd := exec.Command("go", "build", "-o", out, "github.com/pelorusdb/pelorus/test/mortal")
-	if text, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build the mortal control node: %v\n%s", err, text)
-	}
-	return out
 }
 
 // gone says whether a file is not there.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/test/cluster"
 	"github.com/pelorusdb/pelorus/test/lan"
 	"github.com/pelorusdb/pelorus/test/ledger"
 	"github.com/pelorusdb/pelorus/test/servers"
@@ -125,7 +126,7 @@ func newStage(t *testing.T, o site.Options) *stage {
 	began := time.Now()
 	c := site.Start(t, o)
 	t.Logf("%s: started after %.1f s", o.Family, time.Since(began).Seconds())
-	s := &stage{t: t, Cluster: c, db: c.DB(0, site.Keyspace), marks: new(int), mortal: sync.OnceValue(func() string { return mortalProgram(t) })}
+	s := &stage{t: t, Cluster: c, db: c.DB(0, site.Keyspace), marks: new(int), mortal: sync.OnceValue(func() string { return cluster.Mortal(t) })}
 	ddl := []string{ledger.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)", "CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
 		"CREATE TABLE heavy (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, pad TEXT NOT NULL)"}
 	for _, q := range ddl {

@@ -165,8 +165,9 @@ func TestChanges(t *testing.T) {
 			b.load, b.model = ledger.Start(t, b.db, 1), startModel(t, b.db, rows)
 			b.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", b.Dir)
 			b.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
+			const readers = "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%' AND user = 'pelorus_dba'"
 			b.WaitFor("one reader of the log for the stream and two feeds", func() error {
-				if n := b.readers(b.primary("shop/-")); n != "1" {
+				if n := b.ask(b.primary("shop/-"), readers); n != "1" {
 					return fmt.Errorf("there are %s", n)
 				}
 				return nil
@@ -205,9 +206,9 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// readers is how many connections of its agent read a tablet's binary log.
-func (b *bed) readers(alias string) string {
-	const query = "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%' AND user = 'pelorus_dba'"
+// ask reads one value on a tablet's server, past the gateway.
+func (b *bed) ask(alias, query string) string {
+	b.t.Helper()
 	res, err := controlv1connect.NewFleetServiceClient(http.DefaultClient, "http://"+b.Control).GetTablet(b.t.Context(), connect.NewRequest(&controlv1.GetTabletRequest{Alias: &alias}))
 	must(b.t, err)
 	dialer := fleet.NewDialer()

@@ -31,6 +31,8 @@ type model struct {
 	first  uint64 // how many rows there were in the beginning, each with n = 0
 	cancel context.CancelFunc
 	done   sync.WaitGroup
+	// held is locked by who wants no statement to be under way.
+	held sync.RWMutex
 
 	mu sync.Mutex
 	// rows has the n of those that were touched; gone is -1.
@@ -90,6 +92,12 @@ func (m *model) way() *sql.DB {
 	return m.db
 }
 
+// hold lets nothing be written until what it returns is called.
+func (m *model) hold() (release func()) {
+	m.held.Lock()
+	return m.held.Unlock
+}
+
 func (m *model) stop() {
 	m.cancel()
 	m.done.Wait()
@@ -139,6 +147,8 @@ func (m *model) know(id uint64) int {
 
 // one runs a statement to its end, also when the load is over, since nobody would know what became of it.
 func (m *model) one(id uint64, statement string, n int) {
+	m.held.RLock()
+	defer m.held.RUnlock()
 	ctx, cancel := context.WithTimeout(context.Background(), statementTime)
 	defer cancel()
 	res, err := m.way().ExecContext(ctx, statement, id)

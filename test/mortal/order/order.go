@@ -19,6 +19,8 @@ type Order struct {
 	Workflow string
 	Step     string
 	At       run.At
+	// Victim is the pid of another process that is to die there in the node's place; 0 for none.
+	Victim int
 }
 
 // Give writes an order. It replaces one that was not taken.
@@ -36,15 +38,14 @@ func (o Order) Give(file string) error {
 	return nil
 }
 
-// Take says whether to die at a point: at that of the order, if nobody else has taken it.
-func Take(file string, p run.Point) bool {
+// Take says whether a point is that of the order, and nobody else has taken it.
+func Take(file string, p run.Point) (o Order, due bool) {
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return false // there is no order
+		return o, false // there is no order
 	}
-	var o Order
 	if err := json.Unmarshal(b, &o); err != nil {
-		return false
+		return o, false
 	}
-	return strings.Contains(p.Workflow, o.Workflow) && p.Step == o.Step && p.At == o.At && !p.Back && os.Remove(file) == nil
+	return o, strings.Contains(p.Workflow, o.Workflow) && p.Step == o.Step && p.At == o.At && !p.Back && os.Remove(file) == nil
 }
