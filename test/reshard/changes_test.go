@@ -174,6 +174,10 @@ func TestChanges(t *testing.T) {
 			})
 			b.Pelorus("schema", "apply", "shop", "--sql", "CREATE INDEX n ON item (n)")
 			b.shows("shop.split", "--on-ddl=apply")
+			if out := b.Pelorus("reshard", "pause", "shop.split", "--dry-run") + b.Pelorus("reshard", "resume", "shop.split", "--on-ddl=ignore", "--dry-run"); !strings.Contains(out, "to be stopped") {
+				t.Errorf("the dry runs say %s", out)
+			}
+			b.shows("shop.split", "--on-ddl=apply")
 			b.Pelorus("reshard", "resume", "shop.split", "--on-ddl=apply", "--wait")
 			b.Pelorus("reparent", "planned", "shop/-")
 			b.shows("shop.split", "follows")

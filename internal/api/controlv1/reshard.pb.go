@@ -1357,6 +1357,7 @@ type PauseReshardRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	By            *string                `protobuf:"bytes,2,opt,name=by" json:"by,omitempty"`
+	DryRun        *bool                  `protobuf:"varint,3,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1405,9 +1406,17 @@ func (x *PauseReshardRequest) GetBy() string {
 	return ""
 }
 
+func (x *PauseReshardRequest) GetDryRun() bool {
+	if x != nil && x.DryRun != nil {
+		return *x.DryRun
+	}
+	return false
+}
+
 type PauseReshardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Steps         []*Step                `protobuf:"bytes,2,rep,name=steps" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1449,11 +1458,19 @@ func (x *PauseReshardResponse) GetWorkflow() *workflowv1.Workflow {
 	return nil
 }
 
+func (x *PauseReshardResponse) GetSteps() []*Step {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
 type ResumeReshardRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
 	By            *string                `protobuf:"bytes,2,opt,name=by" json:"by,omitempty"`
 	Args          *reshardv1.ResumeArgs  `protobuf:"bytes,3,opt,name=args" json:"args,omitempty"`
+	DryRun        *bool                  `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1509,9 +1526,17 @@ func (x *ResumeReshardRequest) GetArgs() *reshardv1.ResumeArgs {
 	return nil
 }
 
+func (x *ResumeReshardRequest) GetDryRun() bool {
+	if x != nil && x.DryRun != nil {
+		return *x.DryRun
+	}
+	return false
+}
+
 type ResumeReshardResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Workflow      *workflowv1.Workflow   `protobuf:"bytes,1,opt,name=workflow" json:"workflow,omitempty"`
+	Steps         []*Step                `protobuf:"bytes,2,rep,name=steps" json:"steps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1549,6 +1574,13 @@ func (*ResumeReshardResponse) Descriptor() ([]byte, []int) {
 func (x *ResumeReshardResponse) GetWorkflow() *workflowv1.Workflow {
 	if x != nil {
 		return x.Workflow
+	}
+	return nil
+}
+
+func (x *ResumeReshardResponse) GetSteps() []*Step {
+	if x != nil {
+		return x.Steps
 	}
 	return nil
 }
@@ -2244,18 +2276,22 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x127\n" +
 	"\x06status\x18\x03 \x01(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x06status\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"5\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"N\n" +
 	"\x13PauseReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
-	"\x02by\x18\x02 \x01(\tR\x02by\"Q\n" +
+	"\x02by\x18\x02 \x01(\tR\x02by\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"\x81\x01\n" +
 	"\x14PauseReshardResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"j\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\x83\x01\n" +
 	"\x14ResumeReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x122\n" +
-	"\x04args\x18\x03 \x01(\v2\x1e.pelorus.reshard.v1.ResumeArgsR\x04args\"R\n" +
+	"\x04args\x18\x03 \x01(\v2\x1e.pelorus.reshard.v1.ResumeArgsR\x04args\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\x82\x01\n" +
 	"\x15ResumeReshardResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"O\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x12.\n" +
+	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"O\n" +
 	"\x14VerifyReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x0e\n" +
@@ -2395,57 +2431,59 @@ var file_pelorus_control_v1_reshard_proto_depIdxs = []int32{
 	19, // 18: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
 	40, // 19: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
 	36, // 20: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	41, // 21: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
-	36, // 22: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	36, // 23: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 24: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	42, // 25: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 26: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 27: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	42, // 28: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 29: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 30: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	43, // 31: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
-	36, // 32: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 33: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	44, // 34: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
-	36, // 35: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 36: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	13, // 37: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
-	15, // 38: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
-	17, // 39: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
-	20, // 40: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
-	22, // 41: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
-	24, // 42: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
-	26, // 43: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
-	28, // 44: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
-	30, // 45: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
-	32, // 46: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
-	2,  // 47: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
-	4,  // 48: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
-	6,  // 49: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
-	10, // 50: pelorus.control.v1.ReshardService.FindLeftovers:input_type -> pelorus.control.v1.FindLeftoversRequest
-	0,  // 51: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
-	14, // 52: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
-	16, // 53: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
-	18, // 54: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
-	21, // 55: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
-	23, // 56: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
-	25, // 57: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
-	27, // 58: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
-	29, // 59: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
-	31, // 60: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
-	33, // 61: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
-	3,  // 62: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
-	5,  // 63: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
-	7,  // 64: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
-	11, // 65: pelorus.control.v1.ReshardService.FindLeftovers:output_type -> pelorus.control.v1.FindLeftoversResponse
-	1,  // 66: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
-	52, // [52:67] is the sub-list for method output_type
-	37, // [37:52] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	37, // 21: pelorus.control.v1.PauseReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	41, // 22: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
+	36, // 23: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 24: pelorus.control.v1.ResumeReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	36, // 25: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 26: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 27: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 28: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 29: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 30: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 31: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 32: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	43, // 33: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
+	36, // 34: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 35: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	44, // 36: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
+	36, // 37: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 38: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	13, // 39: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
+	15, // 40: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
+	17, // 41: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
+	20, // 42: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
+	22, // 43: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
+	24, // 44: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
+	26, // 45: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
+	28, // 46: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
+	30, // 47: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
+	32, // 48: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
+	2,  // 49: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
+	4,  // 50: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
+	6,  // 51: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
+	10, // 52: pelorus.control.v1.ReshardService.FindLeftovers:input_type -> pelorus.control.v1.FindLeftoversRequest
+	0,  // 53: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
+	14, // 54: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
+	16, // 55: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
+	18, // 56: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
+	21, // 57: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
+	23, // 58: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
+	25, // 59: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
+	27, // 60: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
+	29, // 61: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
+	31, // 62: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
+	33, // 63: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
+	3,  // 64: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
+	5,  // 65: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
+	7,  // 66: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
+	11, // 67: pelorus.control.v1.ReshardService.FindLeftovers:output_type -> pelorus.control.v1.FindLeftoversResponse
+	1,  // 68: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
+	54, // [54:69] is the sub-list for method output_type
+	39, // [39:54] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_reshard_proto_init() }

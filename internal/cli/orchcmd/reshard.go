@@ -302,16 +302,16 @@ func (a *commands) reshardShow() *cobra.Command {
 }
 
 func (a *commands) reshardPause() *cobra.Command {
-	var wait bool
+	var want wish
 	cmd := &cobra.Command{
 		Use: "pause KEYSPACE.NAME", Short: "Stop the streams, or the operation that is under way once nothing is held up", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], By: proto.String(console.User())})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], DryRun: &want.dryRun, By: proto.String(console.User())})
 			if err != nil {
 				return err
 			}
-			if !wait {
-				return a.recorded(cmd, wish{}, res, res.GetWorkflow(), nil, "pauses")
+			if !want.wait || want.dryRun {
+				return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "pauses")
 			}
 			w, err := a.followAndPrint(cmd, res.GetWorkflow())
 			if err != nil || w.GetState() == workflowv1.State_STATE_PAUSED { // as it was to be
@@ -321,7 +321,7 @@ func (a *commands) reshardPause() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "until it stands still")
+	want.flags(cmd, "until it stands still")
 	return cmd
 }
 
@@ -331,17 +331,17 @@ func (a *commands) reshardResume() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resume KEYSPACE.NAME", Short: "Go on after a pause, or when a person was waited for", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.ResumeReshardRequest{Id: &args[0], By: proto.String(console.User()), Args: &reshardv1.ResumeArgs{OnDdl: policy.said}}
+			req := &controlv1.ResumeReshardRequest{Id: &args[0], DryRun: &want.dryRun, By: proto.String(console.User()), Args: &reshardv1.ResumeArgs{OnDdl: policy.said}}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
 			if err != nil {
 				return err
 			}
-			return a.recorded(cmd, want, res, res.GetWorkflow(), nil, "goes on")
+			return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "goes on")
 		},
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().Var(&policy, "on-ddl", "what is done from now on when a moved table is altered, also about a statement before which a stream stands")
-	cmd.Flags().BoolVar(&want.wait, "wait", false, "until the streams run, or the operation that goes on is over")
+	want.flags(cmd, "until the streams run, or the operation that goes on is over")
 	return cmd
 }
 

@@ -17,7 +17,7 @@ const (
 	plainStep = 10
 )
 
-// streamLines are the streams of a workflow, one line for each.
+// streamLines are the streams of a workflow, one line for each, and one for the table that it copies.
 func streamLines(streams []*controlv1.ShardStream) []string {
 	longest := 0
 	for _, s := range streams {
@@ -26,6 +26,10 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 	var out []string
 	for _, s := range streams {
 		out = append(out, fmt.Sprintf("%-*s  %s", longest, s.GetShard(), streamWords(s)))
+		if st := s.GetStatus(); st.GetTable() != "" {
+			rows := st.GetTableRows()
+			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s", longest, "", bar(part(rows, st.GetTableTotalRows())), rows, max(rows, st.GetTableTotalRows()), st.GetTable()))
+		}
 	}
 	return out
 }
@@ -59,9 +63,6 @@ func copyWords(st *tabletv1.StreamStatus) string {
 		left := time.Duration(float64(total-st.GetRows()) / rate * float64(time.Second))
 		out += fmt.Sprintf(", %.0f/s, about %s left", rate, left.Round(time.Second))
 	}
-	if st.GetTable() != "" {
-		out += fmt.Sprintf("; table %s: %d of %d", st.GetTable(), st.GetTableRows(), max(st.GetTableTotalRows(), st.GetTableRows()))
-	}
 	if st.GetWaitsFor() != "" {
 		out += "; waits for " + st.GetWaitsFor()
 	}
@@ -69,13 +70,9 @@ func copyWords(st *tabletv1.StreamStatus) string {
 }
 
 // percent is how much is copied. The number of all rows is an estimate, so it is not 100 before the copy has ended.
-func percent(st *tabletv1.StreamStatus) int {
-	total := max(st.GetTotalRows(), st.GetRows())
-	if total == 0 {
-		return 0
-	}
-	return int(min(99, 100*st.GetRows()/total))
-}
+func percent(st *tabletv1.StreamStatus) int { return part(st.GetRows(), st.GetTotalRows()) }
+
+func part(rows, total uint64) int { return int(min(99, 100*rows/max(1, rows, total))) }
 
 func bar(percent int) string {
 	full := barWidth * percent / 100

@@ -196,29 +196,40 @@ func rests(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.Stat
 // PauseReshard implements the API.
 func (s Service) PauseReshard(ctx context.Context, req *connect.Request[controlv1.PauseReshardRequest]) (*connect.Response[controlv1.PauseReshardResponse], error) {
 	w, err := s.known(ctx, req.Msg.GetId())
+	var steps []*controlv1.Step
 	switch {
 	case err != nil:
 	case rests(w):
-		w, err = s.Workflows.Operate(ctx, w.GetId(), moves.Pause, nil, req.Msg.GetBy(), 0)
+		w, steps, err = s.operate(ctx, w.GetId(), moves.Pause, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
+	case req.Msg.GetDryRun():
+		steps = would(w, "pause", "stands still once nothing is held up")
 	default:
 		w, err = s.Workflows.Pause(ctx, w.GetId())
 	}
-	return answer(&controlv1.PauseReshardResponse{Workflow: w}, err)
+	return answer(&controlv1.PauseReshardResponse{Workflow: w, Steps: steps}, err)
 }
 
 // ResumeReshard implements the API.
 func (s Service) ResumeReshard(ctx context.Context, req *connect.Request[controlv1.ResumeReshardRequest]) (*connect.Response[controlv1.ResumeReshardResponse], error) {
 	w, err := s.known(ctx, req.Msg.GetId())
+	var steps []*controlv1.Step
 	switch {
 	case err != nil:
 	case rests(w):
-		w, err = s.Workflows.Operate(ctx, w.GetId(), moves.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)), req.Msg.GetBy(), 0)
+		w, steps, err = s.operate(ctx, w.GetId(), moves.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)), req.Msg.GetDryRun(), req.Msg.GetBy())
 	case req.Msg.GetArgs().GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED:
 		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "what is done about DDL can't be changed during an operation: resume without --on-ddl, and say that when it has ended")
+	case req.Msg.GetDryRun():
+		steps = would(w, "resume", "goes on")
 	default:
 		w, err = s.Workflows.Resume(ctx, w.GetId())
 	}
-	return answer(&controlv1.ResumeReshardResponse{Workflow: w}, err)
+	return answer(&controlv1.ResumeReshardResponse{Workflow: w, Steps: steps}, err)
+}
+
+// would is the dry run of a wish that concerns the operation under way.
+func would(w *workflowv1.Workflow, wish, then string) []*controlv1.Step {
+	return []*controlv1.Step{{Name: &wish, Target: w.Id, Detail: proto.String(fmt.Sprintf("it is %s; its operation %q %s, unless that has ended", workflow.StateWord(w.GetState()), w.GetOperation().GetName(), then))}}
 }
 
 // VerifyReshard implements the API.
