@@ -52,6 +52,8 @@ type slaughter struct {
 	home   string
 	worst  time.Duration
 	trials int
+	// since is from when on no client may have noticed anything.
+	since time.Time
 }
 
 // TestKills is TestSweep with processes, kill -9, gateways and clients: at each boundary of create and cancel the controller, a target's agent, a target's server and a source's server
@@ -158,7 +160,7 @@ func newSlaughter(t *testing.T, family string) *slaughter {
 		})
 	}
 	s.load, s.model = ledger.Start(t, s.db, 1), startModel(t, s.db, rows)
-	s.home = s.topology()
+	s.home, s.since = s.topology(), time.Now()
 	return s
 }
 
@@ -297,10 +299,10 @@ func (s *slaughter) kill(at order.Order, victim string, do func()) {
 	}
 	name := map[string]string{targetAgent: process(s.to[0], "tablet-"), targetServer: process(s.to[0], "mysqld-"), sourceServer: process(s.from[0], "mysqld-")}[victim]
 	at.Victim = s.Running()[name]
+	s.unnoticed()
 	if victim == sourceServer { // it could not tell what has become of a statement; the ledger can
 		defer s.model.hold()()
 	}
-	began := time.Now()
 	must(s.t, at.Give(s.file))
 	ctx, stop := context.WithCancel(s.t.Context())
 	var back sync.WaitGroup
@@ -321,9 +323,11 @@ func (s *slaughter) kill(at order.Order, victim string, do func()) {
 	})
 	must(s.t, s.load.Progress(20, time.Minute))
 	s.trials++
-	if victim != sourceServer {
-		s.unnoticed(began)
+	if victim == sourceServer {
+		must(s.t, s.load.Progress(600, time.Minute)) // who was in flight hears of it two seconds later
+		s.since = time.Now()
 	}
+	s.unnoticed()
 }
 
 // unreachable cancels while the agent and the server of a target stand still for some time. The cancel ends when they are back.
@@ -344,16 +348,16 @@ func (s *slaughter) unreachable(d time.Duration) {
 	if time.Since(began) < d {
 		s.t.Error("the cancel has ended without the target")
 	}
-	s.unnoticed(began)
+	s.unnoticed()
 }
 
-// unnoticed wants no client to have been told anything but OK since a moment.
-func (s *slaughter) unnoticed(since time.Time) {
+// unnoticed wants no client to have been told anything but OK. If one was the test ends, while the logs still say why.
+func (s *slaughter) unnoticed() {
 	s.t.Helper()
-	page := s.load.Since(since)
+	page := s.load.Since(s.since)
 	s.worst = max(s.worst, page.Gap)
 	if len(page.Errors) > 0 || len(page.Stale) > 0 || page.Unknown > 0 {
-		s.t.Errorf("it was noticed: errors %q, stale %q, unknown outcomes %q", page.Errors, page.Stale, page.Doubts)
+		s.t.Fatalf("it was noticed: errors %q, stale %q, unknown outcomes %q", page.Errors, page.Stale, page.Doubts)
 	}
 }
 

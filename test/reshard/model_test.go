@@ -161,7 +161,7 @@ func (m *model) one(id uint64, statement string, n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
-		m.errors = append(m.errors, fmt.Sprintf("%s (%d): %v", statement, id, err))
+		m.errors = append(m.errors, fmt.Sprintf("%s (%d), at %s: %v", statement, id, time.Now().Format(time.TimeOnly), err))
 		return
 	}
 	m.rows[id] = n
