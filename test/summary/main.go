@@ -13,6 +13,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"regexp"
@@ -218,6 +219,12 @@ func (c *counts) take(e event, kept map[string][]string, failures map[string]int
 			delete(c.parts, key)
 			c.test(e, kept[key], failures, took, w)
 		default:
+			for _, other := range slices.Sorted(maps.Keys(kept)) { // tests that hung have no end of their own
+				if other != key && strings.HasPrefix(other, key) {
+					kept[key] = append(kept[key], kept[other]...)
+					delete(kept, other)
+				}
+			}
 			c.pkg(e, kept[key], failures, took, w)
 		}
 		delete(kept, key)

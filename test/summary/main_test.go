@@ -20,6 +20,7 @@ func TestRead(t *testing.T) {
 		`{"Action":"skip","Package":"p","Test":"TestC"}`,
 		`{"Action":"fail","Package":"p","Elapsed":2}`,
 		`{"Action":"build-output","ImportPath":"q","Output":"q.go:1: no\n"}`,
+		`{"Action":"output","Package":"q","Test":"TestHangs","Output":"panic: test timed out\n"}`,
 		`{"Action":"fail","Package":"q","FailedBuild":"q"}`,
 		`{"Action":"pass","Package":"r"}`,
 		`not JSON`,
@@ -29,11 +30,11 @@ func TestRead(t *testing.T) {
 	if err := c.read(strings.NewReader(in), &out); err != nil {
 		t.Fatal(err)
 	}
-	want := counts{passed: 1, failed: 2, skipped: 1, slowest: []timed{{"p TestA", 3 * time.Second}}, parts: map[string]time.Duration{}, words: map[string][]string{}}
+	want := counts{passed: 1, failed: 2, skipped: 1, slowest: []timed{{"p TestA", 3 * time.Second}}, parts: map[string]time.Duration{}, words: map[string][]string{"q TestHangs": {"panic: test timed out\n"}}}
 	if d := cmp.Diff(want, c, cmp.AllowUnexported(counts{}, timed{})); d != "" {
 		t.Error(d)
 	}
-	for _, want := range []string{"a says", "q.go:1: no", "FAIL  q", "ok    r", "not JSON"} {
+	for _, want := range []string{"a says", "test timed out", "q.go:1: no", "FAIL  q", "ok    r", "not JSON"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the output lacks %q:\n%s", want, out.String())
 		}

@@ -370,8 +370,12 @@ func TestErrors(t *testing.T) {
 		last := func(from gtid.Position) error {
 			stream := s.open(t, from, 7)
 			for {
-				if _, err := stream.Next(); err != nil {
+				e, err := stream.Next()
+				if err != nil {
 					return err
+				}
+				if _, idle := e.Body.(*event.Heartbeat); idle && maria { // MySQL has some where it passes over what is known
+					return errors.New("the stream has come to the end of the log")
 				}
 			}
 		}
@@ -401,8 +405,11 @@ func TestErrors(t *testing.T) {
 			s.exec("FLUSH BINARY LOGS")
 		}
 		s.exec("CREATE TABLE d.u (id INT)")
-		file := s.rows("SHOW BINARY LOGS")
-		s.exec("PURGE BINARY LOGS TO '" + file[len(file)-1][0].String() + "'")
+		await(t, "the old files are gone", func() bool { // a server keeps those that it, or a stream that has just ended, may still need
+			files := s.rows("SHOW BINARY LOGS")
+			s.exec("PURGE BINARY LOGS TO '" + files[len(files)-1][0].String() + "'")
+			return len(files) == 1
+		})
 		if err := last(old); !errors.Is(err, dump.ErrPurged) {
 			t.Errorf("a purged position: %v", err)
 		}
