@@ -63,37 +63,53 @@ func (m *mirror) look(ok func() bool) error {
 	return nil
 }
 
-// start goes on behind the last cursor.
+// start goes on behind the last cursor. A feed may end once, as docs/changes.md says: if the primary dies while a large transaction is on its way.
 func (m *mirror) start() {
-	t, args := m.b.t, append([]string{"changes", "shop", "--control=" + m.b.Control}, m.args...)
+	ctx, cancel := context.WithCancel(m.b.t.Context())
+	ended := make(chan struct{})
+	m.kill = func() { cancel(); <-ended }
+	m.b.t.Cleanup(m.kill)
+	go func() {
+		defer close(ended)
+		within, err := m.read(ctx)
+		if ctx.Err() == nil && within && strings.Contains(err.Error(), "ask again from the last cursor") {
+			m.b.t.Logf("the feed %q was cut within a transaction, and is asked again", m.args)
+			_, err = m.read(ctx)
+		}
+		if ctx.Err() == nil {
+			m.b.t.Errorf("the feed %q has ended: %v", m.args, err)
+		}
+	}()
+}
+
+// read runs the command until it ends, and says why, and whether there were changes behind its last cursor.
+func (m *mirror) read(ctx context.Context) (within bool, why error) {
+	args := append([]string{"changes", "shop", "--control=" + m.b.Control}, m.args...)
 	if m.cursor != "" {
 		args = append(args, "--cursor="+m.cursor)
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cmd, complaint, ended := exec.CommandContext(ctx, m.b.Bin, args...), new(bytes.Buffer), make(chan struct{})
+	cmd, complaint := exec.CommandContext(ctx, m.b.Bin, args...), new(bytes.Buffer)
 	cmd.Stderr = complaint
 	out, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start())
-	m.kill = func() { cancel(); <-ended }
-	t.Cleanup(m.kill)
-	go func() {
-		defer close(ended)
-		var open []line
-		for lines := bufio.NewScanner(out); lines.Scan(); {
-			var l line
-			if err := json.Unmarshal(lines.Bytes(), &l); err != nil && ctx.Err() == nil {
-				t.Errorf("%s: %v", lines.Bytes(), err)
-			}
-			if open = append(open, l); l.Cursor != "" {
-				m.take(open)
-				open = nil
-			}
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		return false, err
+	}
+	var open []line
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		var l line
+		if err := json.Unmarshal(lines.Bytes(), &l); err != nil && ctx.Err() == nil {
+			m.b.t.Errorf("%s: %v", lines.Bytes(), err)
 		}
-		if err := cmd.Wait(); ctx.Err() == nil {
-			t.Errorf("the feed %q has ended: %v: %s", m.args, err, complaint)
+		if open = append(open, l); l.Cursor != "" {
+			m.take(open)
+			open = nil
 		}
-	}()
+	}
+	err = cmd.Wait()
+	return len(open) > 0, fmt.Errorf("%v: %s", err, complaint)
 }
 
 // take applies changes. Each must find its row as the one before has left it: so none is missing, there twice, or out of order.
