@@ -11,6 +11,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
 	"google.golang.org/protobuf/proto"
@@ -92,7 +93,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 	s, wall := a.server(), a.Host.Wall(a.w.World)
 	st := &tabletv1.FullStatus{
 		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), AgentVersion: proto.String(release),
-		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1"}}, TakenAt: timestamppb.New(wall),
+		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityAside}}, TakenAt: timestamppb.New(wall),
 		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term), Fenced: a.fenced, FenceReason: &a.why,
 		PrimaryAlias: a.view.shard.Primary, TopoType: a.w.record(a.view, a.tab.alias).GetType().Enum(),
 		Server: &tabletv1.ServerStatus{

@@ -36,7 +36,7 @@ func (w *World) Saved(alias string) []string {
 
 // reportData adds to a status what there is of copies.
 func (s *Server) reportData(st *tabletv1.FullStatus) {
-	st.Capabilities = &tabletv1.Capabilities{Names: []string{recovery.CapabilityClone}}
+	st.Capabilities = &tabletv1.Capabilities{Names: []string{recovery.CapabilityClone, recovery.CapabilityAside}}
 	if s.Record.Leases != nil {
 		st.Capabilities.Names = append(st.Capabilities.Names, "lease_1")
 	}

@@ -11,8 +11,12 @@ import (
 // nearLag is a lag at which a replica takes too long to get to where another source is. Heartbeats come every second.
 const nearLag = 3 * time.Second
 
+// CapabilityAside is what agents call that they may follow another replica for a while. One without it stops its applier to change the source, and
+// MySQL lets that wait a minute for the rest of a transaction that a primary which still takes writes has sent in part.
+const CapabilityAside = "set_source_2"
+
 // Near chooses the replica that may follow the next primary before that reigns, so that it is there to acknowledge its first commit: the
-// first by alias that will acknowledge, replicates from the present primary, and is not held up. It is empty if there is none, or one is there already, if nobody
+// first by alias that will acknowledge, replicates from the present primary, is not held up, and says that it can. It is empty if there is none, or one is there already, if nobody
 // has to acknowledge, or if the next primary itself does not acknowledge now, since commits would then be without.
 func Near(s Shard, next string) string {
 	old, records := s.Record.GetPrimary(), s.records()
@@ -33,7 +37,8 @@ func Near(s Shard, next string) string {
 		if s.Tablets[alias].replicating(s.Tablets[next].Record) == fact.True {
 			return ""
 		}
-		if best == "" && alias != old && fit(alias) {
+		can := slices.Contains(s.Tablets[alias].Status.GetCapabilities().GetNames(), CapabilityAside)
+		if best == "" && alias != old && can && fit(alias) {
 			best = alias
 		}
 	}

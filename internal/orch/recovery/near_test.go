@@ -26,6 +26,8 @@ func TestNear(t *testing.T) {
 		"the next primary receives nothing":      {func(s recovery.Shard) { s.Tablets[one].Status.Replication.Receiver = proto.String("Connecting") }, ""},
 		"the replica may not acknowledge":        {func(s recovery.Shard) { s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum() }, ""},
 		"its agent does not answer":              {func(s recovery.Shard) { silence(s, two) }, ""},
+		"its agent is of a release that can't":   {func(s recovery.Shard) { s.Tablets[two].Status.Capabilities.Names = []string{"set_source_1"} }, ""},
+		"its agent does not say what it can":     {func(s recovery.Shard) { s.Tablets[two].Status.Capabilities = nil }, ""},
 		"its applier is stopped":                 {func(s recovery.Shard) { s.Tablets[two].Status.Replication.Applier = proto.String("No") }, ""},
 		"it holds back on purpose":               {func(s recovery.Shard) { s.Tablets[two].Status.Replication.Delay = durationpb.New(time.Second) }, ""},
 		"it is behind":                           {func(s recovery.Shard) { lag(s, two, 5*time.Second) }, ""},
@@ -42,6 +44,7 @@ func TestNear(t *testing.T) {
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_SEMI_SYNC.Enum()
 			for _, alias := range []string{one, two} {
 				s.Tablets[alias].Status.SemiSync = &tabletv1.SemiSyncStatus{ReplicaActive: proto.Bool(true)}
+				s.Tablets[alias].Status.Capabilities = &tabletv1.Capabilities{Names: []string{recovery.CapabilityAside}}
 				lag(s, alias, 0)
 			}
 			c.change(s)
