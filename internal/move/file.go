@@ -58,6 +58,10 @@ func appendField(dst, v []byte) []byte {
 	if v == nil {
 		return append(dst, `\N`...)
 	}
+	// Most values have none of them, which three searches for one byte each find out faster than one for any.
+	if bytes.IndexByte(v, special[0]) < 0 && bytes.IndexByte(v, special[1]) < 0 && bytes.IndexByte(v, special[2]) < 0 {
+		return append(dst, v...)
+	}
 	for len(v) > 0 {
 		i := bytes.IndexAny(v, special)
 		if i < 0 {

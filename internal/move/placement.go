@@ -140,16 +140,15 @@ func (p *Placement) ID(row [][]byte, scratch []byte) (id []byte, ok bool, err er
 }
 
 func (p *Placement) id(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
+	if p.multi == nil {
+		d, err := p.single.Map(p.table.Columns[p.columns[0]].vindexValue(row[0]), scratch)
+		return d.ID, d.Kind == vindex.DestID, err
+	}
 	values := make([]vindex.Value, len(p.columns))
 	for i, at := range p.columns {
 		values[i] = p.table.Columns[at].vindexValue(row[i])
 	}
-	var d vindex.Dest
-	if p.multi != nil {
-		d, err = p.multi.MapMulti(values, scratch)
-	} else {
-		d, err = p.single.Map(values[0], scratch)
-	}
+	d, err := p.multi.MapMulti(values, scratch)
 	return d.ID, d.Kind == vindex.DestID, err
 }
 
@@ -158,25 +157,21 @@ func (c *Column) vindexValue(v []byte) vindex.Value {
 	if v == nil {
 		return vindex.Value{Kind: vindex.Null}
 	}
-	out := vindex.Value{Kind: vindex.Text, Raw: v}
-	switch c.class() {
-	case number:
-		switch {
-		case c.base() == "decimal":
-			out.Kind = vindex.Decimal
-		case strings.Contains(strings.ToLower(c.Type), "unsigned"):
-			out.Kind = vindex.Uint
-		default:
-			out.Kind = vindex.Int
-		}
-	case inexact:
-		out.Kind = vindex.Float
-	case octets, shape:
-		out.Kind = vindex.Binary
-	case folded:
-		if c.base() == "bit" {
-			out.Kind = vindex.Binary
-		}
+	return vindex.Value{Kind: c.taken, Raw: v}
+}
+
+func (c *Column) vindexKind() vindex.ValueKind {
+	switch class := c.class(); {
+	case c.base() == "decimal":
+		return vindex.Decimal
+	case class == number && strings.Contains(strings.ToLower(c.Type), "unsigned"):
+		return vindex.Uint
+	case class == number:
+		return vindex.Int
+	case class == inexact:
+		return vindex.Float
+	case class == octets, class == shape, c.base() == "bit":
+		return vindex.Binary
 	}
-	return out
+	return vindex.Text
 }

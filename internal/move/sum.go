@@ -10,13 +10,16 @@ import (
 
 // Sum counts the rows of a range and adds up the digests of what is in them, in any order: one row of both, as decimal numbers. Digests of parts add
 // up too, by exclusive or, so that tables which are cut differently can be compared. Without a key the same row may be there twice, so they are
-// added up as numbers.
-func (t *Table) Sum(r Range) string {
-	total := "BIT_XOR("
-	if !t.Walkable() {
-		total = "SUM("
+// added up as numbers. All servers come to the same result; bytes says that this one has flavor.BitwiseBytes, which spares it a third of the work.
+func (t *Table) Sum(r Range, bytes bool) string {
+	total := "BIT_XOR(" + t.digest() + ")"
+	switch {
+	case !t.Walkable():
+		total = "SUM(" + t.digest() + ")"
+	case bytes:
+		total = leading("HEX(BIT_XOR(UNHEX(" + t.hash() + ")))")
 	}
-	return "SELECT COUNT(*), COALESCE(" + total + t.digest() + "), 0)" + t.from() + t.where(r)
+	return "SELECT COUNT(*), COALESCE(" + total + ", 0)" + t.from() + t.where(r)
 }
 
 // Rows reads, of each row of a range, what PlaceOf takes, and the digest.
@@ -35,9 +38,15 @@ func (t *Table) WithoutFractions() *Table {
 	return &out
 }
 
-// digest is a number of 64 bits that says what is in a row. It is taken from SHA-2, which every server has (MySQL has had no MD5 since 9.6), and costs
+// digest is a number of 64 bits that says what is in a row.
+func (t *Table) digest() string { return leading(t.hash()) }
+
+// leading is the number that the first 16 of some hexadecimal digits are.
+func leading(hex string) string { return "CAST(CONV(LEFT(" + hex + ", 16), 16, 10) AS UNSIGNED)" }
+
+// hash is the SHA-2 of a row, in hexadecimal digits, which every server has (MySQL has had no MD5 since 9.6), and costs
 // less than two CRC-32 of the same row. Generated columns are left out: each server computes them.
-func (t *Table) digest() string {
+func (t *Table) hash() string {
 	var values, missing []string
 	// Bytes cost a copy of each value, which is needed only where texts are in several character sets.
 	alike := !slices.ContainsFunc(t.Columns, func(c Column) bool { return c.Charset != "" && c.Charset != "utf8mb4" })
@@ -59,7 +68,7 @@ func (t *Table) digest() string {
 	if len(missing) > 0 {
 		values = append(values, "CONCAT("+strings.Join(missing, ", ")+")")
 	}
-	return "CAST(CONV(LEFT(SHA2(CONCAT_WS(" + separator + ", " + strings.Join(values, ", ") + "), 256), 16), 16, 10) AS UNSIGNED)"
+	return "SHA2(CONCAT_WS(" + separator + ", " + strings.Join(values, ", ") + "), 256)"
 }
 
 // comparable is an expression that is equal for equal values only, but see WithoutFractions. alike says that all texts are in the character set of the session.

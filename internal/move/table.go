@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // Session are the statements that prepare a session for those of this package: values come as they are stored, in their own character sets, and
@@ -30,9 +31,10 @@ type Column struct {
 	Nullable bool
 	// Generated columns are computed by each server for itself.
 	Generated bool
-	// kind and zeros are known once the column is one of a table.
+	// kind, zeros and taken, which is what vindexes take its values for, are known once the column is one of a table.
 	kind  class
 	zeros bool
+	taken vindex.ValueKind
 	// whole says that a document is compared without the .0 of its numbers.
 	whole bool
 }
@@ -78,6 +80,7 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 	for i := range t.Columns {
 		c := &t.Columns[i]
 		c.kind, c.zeros = c.classOf(), strings.Contains(strings.ToLower(c.Type), "zerofill")
+		c.taken = c.vindexKind()
 		if !c.Generated {
 			t.written = append(t.written, i)
 		}

@@ -72,9 +72,10 @@ func TestStatements(t *testing.T) {
 	from := mixed.PlaceOf([][]byte{[]byte("it's"), []byte("2"), {0, 255}, []byte("2026-01-02 03:04:05.678"), nil})
 	say("next, from the beginning", mixed.Next(nil, 100))
 	say("next", mixed.Next(from, 1))
-	say("sum", mixed.Sum(move.Range{After: from, Upto: from}))
+	say("sum", mixed.Sum(move.Range{After: from, Upto: from}, false))
+	say("sum of bytes", mixed.Sum(move.Range{}, true))
 	say("rows", mixed.Rows(move.Range{Upto: from}))
-	say("sum without a key", table(t).Sum(move.Range{}))
+	say("sum without a key", table(t).Sum(move.Range{}, true))
 	v, err := vindex.New("xxhash", "v", nil, vindex.Options{})
 	if err != nil {
 		t.Fatal(err)

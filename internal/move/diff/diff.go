@@ -18,6 +18,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 
 	"golang.org/x/sync/errgroup"
@@ -42,6 +43,7 @@ var ErrCopy = errors.New("the copy can't be read")
 // Session is a connection to one server, prepared by move.Session.
 type Session interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
+	ServerVersion() string
 }
 
 // What is how a row of the copy differs.
@@ -238,7 +240,8 @@ func sum(ctx context.Context, side []Session, t *move.Table, r move.Range) (tota
 	var g errgroup.Group
 	for i, s := range side {
 		g.Go(func() (err error) {
-			_, rows, err := s.QueryAll(ctx, t.Sum(r))
+			fl, _, unknown := flavor.Detect(s.ServerVersion())
+			_, rows, err := s.QueryAll(ctx, t.Sum(r, unknown == nil && fl.Has(flavor.BitwiseBytes)))
 			if err != nil {
 				return err
 			}

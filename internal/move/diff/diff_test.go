@@ -69,10 +69,15 @@ func (w *twins) table(name string) *move.Table {
 	return tables[0]
 }
 
+// aged is a session that is asked what the oldest server can answer: the sums of all releases must be the same.
+type aged struct{ *client.Conn }
+
+func (aged) ServerVersion() string { return "5.7.44" }
+
 // compare returns how many rows were compared, in parts of n, and what differs.
 func (w *twins) compare(t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
-	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{w.there}, Settle: func(context.Context) error { return nil }}
+	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{aged{w.there}}, Settle: func(context.Context) error { return nil }}
 	p.SetPart(n)
 	err := p.Compare(w.t.Context(), t, nil, func(g diff.Progress) error {
 		p.SetPart(n)
