@@ -203,6 +203,23 @@ func (b *Batch) Share(n int) []*Batch {
 	return out
 }
 
+// Apart divides the changes of a batch, which stays as it is, into those that are free of what earlier batches of its table do, and those that are bound to come behind them. Rows are told
+// apart only where the key is the one unique key and equal keys have equal bytes. With other unique keys servers lock the gaps between rows too, so that all of a table hangs together.
+func (b *Batch) Apart(earlier []*Batch) (free, bound *Batch) {
+	t := b.table
+	single := t.uniques == 1 && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class() == text })
+	free, bound = t.NewBatch(), &Batch{table: t, filled: b.filled}
+	for _, s := range b.order {
+		key := s.place.id()
+		if t.home != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.filled) > 0 || len(e.rows) > 0 && (!single || e.rows[key] != nil) }) {
+			bound.order = append(bound.order, s)
+		} else {
+			free.order = append(free.order, s)
+		}
+	}
+	return free, bound
+}
+
 // Filled is how many rows were filled in.
 func (b *Batch) Filled() int { return len(b.filled) }
 

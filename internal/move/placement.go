@@ -99,7 +99,7 @@ func (p *Pick) names() []string {
 }
 
 // Read is Table.Read with the columns for IDOfText behind the others.
-func (p *Placement) Read(after Place, n int) string { return p.with(p.table.Read(after, n)) }
+func (p *Placement) Read(r Range, n int) string { return p.with(p.table.Read(r, n)) }
 
 // ReadOnly is Table.ReadOnly in the same way.
 func (p *Placement) ReadOnly(at ...Place) string { return p.with(p.table.ReadOnly(at...)) }

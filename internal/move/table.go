@@ -121,6 +121,11 @@ func (t *Table) Copyable() bool {
 	return t.Walkable() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
 }
 
+// Bulky says that a row may be much larger than the 64 KB of ordinary columns.
+func (t *Table) Bulky() bool {
+	return slices.ContainsFunc(t.written, func(at int) bool { return t.Columns[at].long() })
+}
+
 // Shared returns the table for a target that gets rows of it from several sources. columns, those that place a row, tell whose a row is: it may have left one source for
 // another under the same key, and what is heard of it from the old one, perhaps later, does not concern it any more.
 func (t *Table) Shared(columns []string) *Table {

@@ -47,9 +47,9 @@ func (t *Table) PlaceOf(row [][]byte) Place {
 	return out
 }
 
-// Read reads the next rows behind a place, at most n, for RowOfText.
-func (t *Table) Read(after Place, n int) string {
-	return t.read() + t.where(Range{After: after}) + t.order() + " LIMIT " + itoa(n)
+// Read reads the first rows of a range, at most n, for RowOfText.
+func (t *Table) Read(r Range, n int) string {
+	return t.read() + t.where(r) + t.order() + " LIMIT " + itoa(n)
 }
 
 // ReadOnly reads the rows at some places, for RowOfText.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,11 +33,14 @@ import (
 func cmpText(a, b string) int { return strings.Compare(a, b) }
 
 const (
-	// lanes is how many sessions write the rows of a copy to a lone target, besides the one that follows changes. Several targets keep the source busy without.
-	lanes = 1
+	// leastSessions and mostSessions bound what sessions says.
+	leastSessions, mostSessions = 2, 8
 	// othersEvery is the pause between two looks how far other sources are.
 	othersEvery = time.Second
 )
+
+// sessions is how many read the rows of a copy, and how many write to all targets together, of which each has one at least: one for each two processors.
+func sessions() int { return min(max(runtime.GOMAXPROCS(0)/2, leastSessions), mostSessions) }
 
 // once connects, takes the stream up where it was, and goes on until something fails.
 func (s *stream) once(ctx context.Context) error {
@@ -46,7 +50,7 @@ func (s *stream) once(ctx context.Context) error {
 	}
 	defer source.Close()
 	cfg := copy.Config{
-		Dial: s.dialSource, ServerID: s.reader, Hub: s.hub, Undone: s.undone, Into: s.movement.GetTargets()[0].GetDatabase(), Allowed: s.allowed, Told: s.told.goes,
+		Dial: s.dialSource, Readers: sessions(), ServerID: s.reader, Hub: s.hub, Undone: s.undone, Into: s.movement.GetTargets()[0].GetDatabase(), Allowed: s.allowed, Told: s.told.goes,
 		OnDDL: onDDL[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), Waits: s.told.waitsFor,
 		Finish: func(ctx context.Context) error { return s.indexes(ctx, source) },
 	}
@@ -67,7 +71,7 @@ func (s *stream) once(ctx context.Context) error {
 	}
 	files := true
 	for _, i := range places {
-		takes, err := s.connect(ctx, &cfg, i, lanes/len(places))
+		takes, err := s.connect(ctx, &cfg, i, sessions()/len(places)-1)
 		if err != nil {
 			to := s.movement.GetTargets()[i]
 			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -44,7 +45,7 @@ func Session() []string {
 
 // Writer writes one stream into one target, for one goroutine at a time; only Ping may be called besides. The connection must have FoundRows and Session.
 type Writer struct {
-	// Lanes are further sessions on the same server, prepared alike. With them the rows that were read from the source are written ahead, in transactions of their own: after a
+	// Lanes are further sessions on the same server, prepared alike, for WriteAll. And with them the rows that were read from the source are written ahead, in transactions of their own: after a
 	// failure the target has rows of which its position does not know, and which the same stream, or its successor, writes again, as they are by then.
 	Lanes []*client.Conn
 	// Unnoted says that nobody will ask which rows are in doubt.
@@ -57,6 +58,8 @@ type Writer struct {
 	open bool
 	// writing and leading are locked while conn and the lanes are in use.
 	writing, leading sync.Mutex
+	// after is time.After.
+	after func(time.Duration) <-chan time.Time
 }
 
 // Newest returns the epoch of a stream's owner. ErrSuperseded says that the stream is no more.
@@ -87,7 +90,7 @@ func Take(ctx context.Context, conn *client.Conn, id string, epoch uint64) (w *W
 	if len(rows) != 1 || rows[0][0].String() != strconv.FormatUint(epoch, 10) {
 		return nil, "", "", fmt.Errorf("read the position of the stream %s: %w", id, ErrSuperseded)
 	}
-	return &Writer{conn: conn, id: id, epoch: epoch}, rows[0][1].String(), rows[0][2].String(), nil
+	return &Writer{conn: conn, id: id, epoch: epoch, after: time.After}, rows[0][1].String(), rows[0][2].String(), nil
 }
 
 // Drop removes a stream, so that whoever still runs it is refused.
@@ -173,11 +176,7 @@ func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, pro
 	defer w.writing.Unlock()
 	err := w.ahead(ctx, batches)
 	if err == nil {
-		err = w.txn(ctx, w.conn, batches, part, func() (bool, error) {
-			// It locks the row: nobody takes the stream over while the rest is written.
-			ok, err := w.conn.Exec(ctx, move.MoveStream(w.id, w.epoch, position, progress))
-			return ok.Affected == 1, err
-		})
+		err = w.txn(ctx, w.conn, batches, part, w.moved(ctx, w.conn, position, progress))
 	}
 	if err == nil && w.open && !part {
 		_, err = w.conn.Exec(ctx, move.LeaveStreams(w.id))
@@ -187,6 +186,14 @@ func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, pro
 		return fmt.Errorf("write to the stream %s: %w", w.id, err)
 	}
 	return nil
+}
+
+// moved is what writes a position, if the stream is still this writer's. It locks the stream's row: nobody takes it over while the rest is written.
+func (w *Writer) moved(ctx context.Context, conn *client.Conn, position, progress string) func() (mine bool, err error) {
+	return func() (bool, error) {
+		ok, err := conn.Exec(ctx, move.MoveStream(w.id, w.epoch, position, progress))
+		return ok.Affected == 1, err
+	}
 }
 
 // Ping keeps those sessions that have nothing to do: all if nothing happens on the stream, and the lanes while a large transaction is written.
@@ -241,19 +248,25 @@ func (w *Writer) ahead(ctx context.Context, batches []*move.Batch) error {
 // again, unless earlier parts are lost with it.
 func (w *Writer) txn(ctx context.Context, conn *client.Conn, batches []*move.Batch, part bool, mine func() (bool, error)) error {
 	for try := 1; ; try++ {
-		err := w.once(ctx, conn, batches, part, mine)
-		if answer, ok := errors.AsType[*wire.MySQLError](err); !ok || answer.Errno != errDeadlock && answer.Errno != errDuplicate || try == tries || w.open {
+		if !w.open {
+			if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
+				return err
+			}
+		}
+		if err := w.finish(ctx, conn, batches, part, mine); !hindered(err) || try == tries || w.open {
 			return err
 		}
 	}
 }
 
-func (w *Writer) once(ctx context.Context, conn *client.Conn, batches []*move.Batch, part bool, mine func() (bool, error)) (err error) {
-	if !w.open {
-		if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
-			return err
-		}
-	}
+// hindered says that another session has stood in the way.
+func hindered(err error) bool {
+	answer, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && (answer.Errno == errDeadlock || answer.Errno == errDuplicate)
+}
+
+// finish is one attempt of txn, in a transaction that has begun. After an error that is rolled back.
+func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.Batch, part bool, mine func() (bool, error)) (err error) {
 	defer func() {
 		if err == nil {
 			return

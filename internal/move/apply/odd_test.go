@@ -36,7 +36,7 @@ func TestOddValues(t *testing.T) {
 		var after move.Place
 		for range 6 { // each read begins behind a date that does not exist
 			b := same.NewBatch()
-			for _, r := range ask(item.Read(after, 1)) {
+			for _, r := range ask(item.Read(move.Range{After: after}, 1)) {
 				row := item.RowOfText(client.Raw(r))
 				b.Fill(row)
 				after = row.Place()

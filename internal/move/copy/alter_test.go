@@ -41,7 +41,7 @@ func (b *bed) altering(ctx context.Context, epoch uint64, policy copy.OnDDL, wai
 	b.t.Helper()
 	b.describe(int(epoch % 2))
 	cfg := copy.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, Waits: waits,
+		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, Readers: 2, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, Waits: waits,
 		Told: func(p copy.Progress) error {
 			if until(p) {
 				return errEnough
@@ -89,7 +89,7 @@ func TestOnDDL(t *testing.T) {
 			defer stop()
 			b.write(load, &wg)
 			epoch := uint64(1)
-			if err := b.altering(t.Context(), epoch, copy.ApplyDDL, nil, func(p copy.Progress) bool { return p.Part >= 3 }); !errors.Is(err, errEnough) {
+			if err := b.altering(t.Context(), epoch, copy.ApplyDDL, nil, func(p copy.Progress) bool { return p.Part >= 2 }); !errors.Is(err, errEnough) {
 				t.Fatal(err)
 			}
 			// The first would do something each time that it is run.

@@ -1,6 +1,6 @@
 // Package copy copies tables to other servers while they are written to, without locks and without long snapshots, and keeps the copies up to date from then on.
 //
-// Parts of the tables are read one after the other, and each is brought into line with the source's stream of changes: what changed while a part was read counts as the stream
+// Parts of the tables are read one after the other, each by several sessions, and each is brought into line with the source's stream of changes: what changed while a part was read counts as the stream
 // says, the rest as it was read. So a target is at any moment a part of the source as it was at the stream's position, and unique keys hold. The idea, to bracket each read by two
 // positions of the log, is that of Netflix' DBLog (Andreakis and Papapanagiotou, 2020).
 //
@@ -52,7 +52,7 @@ func Succeeds(since int64) string {
 // Target is a server that gets a copy.
 type Target struct {
 	Conn *client.Conn
-	// Lanes are further sessions on the same server: with them rows are written on several processors. See apply.Writer.
+	// Lanes are further sessions on the same server: with them rows and changes are written on several processors. See apply.Writer.
 	Lanes []*client.Conn
 	// Stream is the id of its stream, which must be there, see move.CreateStream.
 	Stream string
@@ -78,8 +78,10 @@ type Config struct {
 	// Owner is that of index.End, for statements that alter tables. Waits is told whom one of these waits for; nil for nobody.
 	Owner string
 	Waits func(whom string)
-	// Tables are copied one after the other. Who runs the copy again gives the same in the same order.
-	Tables  []Table
+	// Tables are copied in their order. Who runs the copy again gives the same in the same order.
+	Tables []Table
+	// Readers is how many chunks of them are read at once at most, each by a session of its own; 0 is one.
+	Readers int
 	Targets []Target
 	// Into is the database on the targets, if that has another name there.
 	Into string
@@ -138,12 +140,13 @@ type copier struct {
 	have []gtid.Position
 	// alterations are those of each target.
 	alterations []Alterations
-	part        int
+	// part is how many rows the next part is to have.
+	part int
 }
 
 // Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrAgain, ErrNowhere, or the servers' own.
 func Run(ctx context.Context, cfg Config) error {
-	c := &copier{Config: cfg, part: firstPart}
+	c := &copier{Config: cfg}
 	for _, t := range cfg.Tables {
 		if !t.Copyable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)

@@ -157,7 +157,7 @@ func (b *bed) write(ctx context.Context, wg *sync.WaitGroup) {
 func (b *bed) copy(epoch uint64, until func(copy.Progress) bool) (last copy.Progress, err error) {
 	b.t.Helper()
 	cfg := copy.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, ServerID: 99, Tables: b.tables, Epoch: epoch,
+		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
 		Told: func(p copy.Progress) error {
 			if last = p; until(p) {
 				return errEnough
@@ -166,7 +166,7 @@ func (b *bed) copy(epoch uint64, until func(copy.Progress) bool) (last copy.Prog
 		},
 	}
 	for i, s := range b.split {
-		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Stream: "s", Range: b.ranges[i]})
+		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Lanes: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i]})
 	}
 	return last, copy.Run(b.t.Context(), cfg)
 }
@@ -183,7 +183,7 @@ func TestSplit(t *testing.T) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			b.write(ctx, &wg)
-			for epoch, part := range []int{5, 8} {
+			for epoch, part := range []int{2, 5} {
 				killed := false
 				p, err := b.copy(uint64(epoch+1), func(p copy.Progress) bool {
 					if p.Part >= part && !killed {

@@ -55,11 +55,41 @@ func (c *copier) follow(ctx context.Context) error {
 	if err != nil || len(txns) == 0 {
 		return err
 	}
-	batches := c.batches()
-	if err := c.collect(txns, batches); err != nil {
-		return c.sendBefore(ctx, batches, err)
+	l := c.newLoad()
+	for _, run := range c.runs(txns) {
+		batches := c.batches()
+		if err := c.collect(run, batches); err != nil {
+			return c.sendBefore(ctx, batches, err)
+		}
+		if err := c.step(l, batches, c.now); err != nil {
+			return err
+		}
 	}
-	return c.send(ctx, batches, c.now)
+	return c.hand(ctx, l)
+}
+
+// leastRun is from how many changes on they are worth a session of their own.
+const leastRun = 500
+
+// runs cuts transactions into runs of about as many changes, at most one for each session with a target. It is a single one with statements, or parts of a transaction.
+func (c *copier) runs(txns []feed.Txn[[]Change]) [][]feed.Txn[[]Change] {
+	left, plain := 0, !c.within
+	for _, t := range txns {
+		left, plain = left+len(t.Rows), plain && !t.More && len(t.Statements) == 0
+	}
+	n := left / leastRun
+	for _, t := range c.Targets {
+		n = min(n, 1+len(t.Lanes))
+	}
+	var out [][]feed.Txn[[]Change]
+	for size, i := 0, 0; plain && n > 1 && i < len(txns)-1; {
+		size += len(txns[i].Rows)
+		if i++; size >= left/n {
+			out, txns = append(out, txns[:i]), txns[i:]
+			left, n, size, i = left-size, n-1, 0, 0
+		}
+	}
+	return append(out, txns)
 }
 
 // sendBefore sends what was collected before an altered table has ended that, and returns why it ended.

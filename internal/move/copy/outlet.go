@@ -15,10 +15,9 @@ const idleTime = 5 * time.Second
 
 // load is what all targets are to write next: each its own rows, and how far the copy is with them.
 type load struct {
-	batches   [][]*move.Batch
-	positions []string
-	progress  []string
-	next      Progress
+	// steps are those of each target, as many for all of them.
+	steps [][]apply.Step
+	next  Progress
 	// part says that it ends within a transaction, which the next one goes on with.
 	part bool
 	// left are the targets that have not written it yet; written is closed when there are none.
@@ -26,8 +25,23 @@ type load struct {
 	written chan struct{}
 }
 
-// send hands a load to all targets. Each writes at its own pace: one load may wait while another is written.
+func (c *copier) newLoad() *load {
+	l := &load{steps: make([][]apply.Step, len(c.writers)), written: make(chan struct{})}
+	l.left.Store(int32(len(c.writers)))
+	return l
+}
+
+// send hands a load of one step to all targets.
 func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progress) error {
+	l := c.newLoad()
+	if err := c.step(l, batches, next); err != nil {
+		return err
+	}
+	return c.hand(ctx, l)
+}
+
+// step adds to a load what was collected until now.
+func (c *copier) step(l *load, batches [][]*move.Batch, next Progress) error {
 	now, err := c.tally.Position()
 	if err != nil {
 		return err
@@ -37,8 +51,6 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 	if err != nil {
 		return err
 	}
-	l := &load{batches: batches, progress: progress, next: next, part: c.within, written: make(chan struct{})}
-	l.left.Store(int32(len(c.writers)))
 	text := now.String()
 	for i := range c.writers {
 		position := text
@@ -49,8 +61,14 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 				c.have[i] = gtid.Position{}
 			}
 		}
-		l.positions = append(l.positions, position)
+		l.steps[i] = append(l.steps[i], apply.Step{Batches: batches[i], Position: position, Progress: progress[i]})
 	}
+	l.next, l.part = next, c.within
+	return nil
+}
+
+// hand gives a load to all targets. Each writes at its own pace: one load may wait while another is written.
+func (c *copier) hand(ctx context.Context, l *load) error {
 	if l.part && (c.last == nil || !c.last.part) {
 		if err := c.alone(ctx); err != nil {
 			return err
@@ -63,8 +81,22 @@ func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progres
 			return ctx.Err()
 		}
 	}
-	c.now, c.last = next, l
+	c.now, c.last = l.next, l
 	return nil
+}
+
+// write writes one target's share of a load.
+func (l *load) write(ctx context.Context, at int, w *apply.Writer) error {
+	steps := l.steps[at]
+	l.steps[at] = nil
+	switch first := steps[0]; {
+	case len(steps) > 1:
+		return w.WriteAll(ctx, steps)
+	case l.part:
+		return w.Part(ctx, first.Batches, first.Position, first.Progress)
+	default:
+		return w.Write(ctx, first.Batches, first.Position, first.Progress)
+	}
 }
 
 // written waits until all targets have what was sent.
@@ -98,14 +130,9 @@ func (c *copier) pour(ctx context.Context, at int, w *apply.Writer) error {
 	for {
 		select {
 		case l := <-c.outlets[at]:
-			write := w.Write
-			if l.part {
-				write = w.Part
-			}
-			if err := write(ctx, l.batches[at], l.positions[at], l.progress[at]); err != nil {
+			if err := l.write(ctx, at, w); err != nil {
 				return err
 			}
-			l.batches[at] = nil
 			// Whoever is last tells. The next load can't be written by all before that, since this target has not begun with it.
 			if l.left.Add(-1) > 0 {
 				continue

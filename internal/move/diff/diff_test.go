@@ -171,7 +171,7 @@ func TestTypes(t *testing.T) {
 // copyRows writes the first server's rows to the second, as they are read there.
 func (w *twins) copyRows(t *move.Table) {
 	w.t.Helper()
-	rows, err := w.here.Query(w.t.Context(), t.Read(nil, 1000))
+	rows, err := w.here.Query(w.t.Context(), t.Read(move.Range{}, 1000))
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -272,7 +272,7 @@ func TestPlaces(t *testing.T) {
 						came[row.Place().String()] = true
 					}
 				}
-				_, rows, err := w.here.QueryAll(t.Context(), table.Read(nil, 100))
+				_, rows, err := w.here.QueryAll(t.Context(), table.Read(move.Range{}, 100))
 				if err != nil {
 					t.Fatal(err)
 				}
