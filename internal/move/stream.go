@@ -87,3 +87,16 @@ func Remove(database string, drop, empty []string) []string {
 	}
 	return out
 }
+
+// Retired is what a table is called that is kept when its rows were moved.
+func Retired(table string) string { return "_" + table + "_old" }
+
+// Retire is the statement that gives a table that name.
+func Retire(database, table string) string {
+	return "RENAME TABLE " + value.Ident(database) + "." + value.Ident(table) + " TO " + value.Ident(database) + "." + value.Ident(Retired(table))
+}
+
+// Touch is a statement that does nothing, and fails if there is no such table.
+func Touch(database, table string) string {
+	return "DO (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(table) + " LIMIT 0)"
+}

@@ -43,6 +43,8 @@ type Column struct {
 type Index struct {
 	Name   string
 	Unique bool
+	// Hidden says that the server keeps it, and what it demands, but uses it for no statement.
+	Hidden bool
 	Parts  []Part
 }
 
@@ -51,6 +53,8 @@ type Part struct {
 	Column string
 	// Prefix says that only the beginning of the column is in the key.
 	Prefix bool
+	// Descending says that the key has the greatest value first.
+	Descending bool
 }
 
 // Table is what is known about a table. It does not change.
@@ -68,6 +72,8 @@ type Table struct {
 	home []int
 	// uniques is how many unique keys it has.
 	uniques int
+	// mixed says that some columns of the key descend, and others do not.
+	mixed bool
 }
 
 // NewTable finds the key by which the rows of a table are told apart: the primary key, or the unique key with the fewest columns of which none can be
@@ -94,13 +100,14 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 			continue
 		}
 		t.index, t.key = x.Name, key
+		t.mixed = slices.ContainsFunc(x.Parts, func(p Part) bool { return p.Descending != x.Parts[0].Descending })
 	}
 	return t, nil
 }
 
 // keyOf returns the places of an index's columns, and whether rows can be told apart and ordered by them.
 func (t *Table) keyOf(x Index) (places []int, ok bool) {
-	if !x.Unique || len(x.Parts) == 0 {
+	if !x.Unique || x.Hidden || len(x.Parts) == 0 {
 		return nil, false
 	}
 	for _, p := range x.Parts {
@@ -121,9 +128,17 @@ func (t *Table) Copyable() bool {
 	return t.Walkable() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
 }
 
-// Bulky says that a row may be much larger than the 64 KB of ordinary columns.
+// Seekable says that servers find the rows behind a place without reading those before it. They do not for a key that begins with ENUM or SET, and sort all for one of mixed directions.
+func (t *Table) Seekable() bool {
+	return t.Walkable() && !t.mixed && !slices.Contains([]string{"enum", "set"}, t.Columns[t.key[0]].base())
+}
+
+// Bulky says that a value may have more than 64 KB.
 func (t *Table) Bulky() bool {
-	return slices.ContainsFunc(t.written, func(at int) bool { return t.Columns[at].long() })
+	return slices.ContainsFunc(t.written, func(at int) bool {
+		c := &t.Columns[at]
+		return c.long() && c.base() != "text" && c.base() != "blob"
+	})
 }
 
 // Shared returns the table for a target that gets rows of it from several sources. columns, those that place a row, tell whose a row is: it may have left one source for

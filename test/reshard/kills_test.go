@@ -316,11 +316,7 @@ func (s *slaughter) kill(at order.Order, victim string, do func()) {
 		s.t.Fatalf("nobody has come to that point: %v", s.rest().GetOperation())
 	}
 	back.Wait()
-	s.WaitFor("all are back", func() error {
-		s.answer()
-		_, err := s.Try("schema", "apply", "shop", "--shards=-,-80,80-", "--sql", "DROP TABLE IF EXISTS nothing")
-		return err
-	})
+	s.allBack()
 	must(s.t, s.load.Progress(20, time.Minute))
 	s.trials++
 	if victim == sourceServer {
@@ -328,6 +324,16 @@ func (s *slaughter) kill(at order.Order, victim string, do func()) {
 		s.since = time.Now()
 	}
 	s.unnoticed()
+}
+
+// allBack waits until a control node answers, and each shard's server.
+func (s *slaughter) allBack() {
+	s.t.Helper()
+	s.WaitFor("all are back", func() error {
+		s.answer()
+		_, err := s.Try("schema", "apply", "shop", "--shards=-,-80,80-", "--sql", "DROP TABLE IF EXISTS nothing")
+		return err
+	})
 }
 
 // unreachable cancels while the agent and the server of a target stand still for some time. The cancel ends when they are back.

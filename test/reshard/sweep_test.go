@@ -281,7 +281,7 @@ func (w *world) look() (string, error) {
 		}
 		fmt.Fprintf(&out, "%s: serves %v;", shard, open)
 		for _, table := range tables {
-			sum, err := w.rows(shard, "SELECT CONCAT(COUNT(*), ' ', COALESCE(SUM(CRC32(CONCAT_WS(',', "+map[string]string{"item": "id, name", "country": "code"}[table]+"))), 0)) FROM "+table)
+			sum, err := w.rows(shard, "SELECT CONCAT(COUNT(*), ' ', COALESCE(SUM(CRC32(CONCAT_WS(',', "+map[string]string{"item": "id, name", "country": "code"}[strings.Trim(strings.TrimSuffix(table, "_old"), "_")]+"))), 0)) FROM "+table)
 			if err != nil {
 				return "", err
 			}
@@ -416,6 +416,7 @@ func (w *world) goHome() {
 			must(w.t, w.sql(high, "DROP TABLE IF EXISTS item, country"))
 			w.kept = false
 		}
+		must(w.t, w.sql(one, "DROP TABLE IF EXISTS _item_old, _country_old"))
 		if n, err := w.rows(one, "SELECT COUNT(*) FROM item"); err == nil && n[0] != "0" {
 			return
 		}
@@ -493,7 +494,7 @@ func (w *world) disturbances() []workflowtest.Disturbance {
 func TestSweep(t *testing.T) {
 	operations := []string{"create", "cancel", "switch", "reverse", "complete"}
 	if os.Getenv("PELORUS_LONG") != "" {
-		operations = append(operations, "keep")
+		operations = append(operations, "keep", "rename")
 	}
 	sweep(t, "shop", operations...)
 }
@@ -501,7 +502,7 @@ func TestSweep(t *testing.T) {
 // TestSweepTables is TestSweep for tables that go to another keyspace. The short form has what is most unlike the other.
 func TestSweepTables(t *testing.T) {
 	if os.Getenv("PELORUS_LONG") != "" {
-		sweep(t, main, "create", "cancel", "switch", "reverse", "complete")
+		sweep(t, main, "create", "cancel", "switch", "reverse", "complete", "rename")
 		return
 	}
 	sweep(t, main, "cancel", "switch")
@@ -522,6 +523,16 @@ func sweep(t *testing.T, source string, operations ...string) {
 			return id, err
 		}
 	}
+	dry := func(name string, args proto.Message) func(ctx context.Context, r *run.Runner) error {
+		return func(ctx context.Context, r *run.Runner) error {
+			steps, err := r.DryOperate(ctx, id, name, args)
+			if err == nil && len(steps) == 0 {
+				err = errors.New("it says no steps")
+			}
+			return err
+		}
+	}
+	rename := &reshardv1.CompleteArgs{KeepData: proto.Bool(true), RenameTables: proto.Bool(true)}
 	// The short form tries each operation on one family, another one in the next run perhaps.
 	families, chance := real.Families(), time.Now().UnixNano()
 	for nth, family := range families {
@@ -543,14 +554,15 @@ func sweep(t *testing.T, source string, operations ...string) {
 				{"cancel", w.create, func(ctx context.Context, r *run.Runner) (string, error) {
 					_, err := r.Cancel(ctx, id, nil, "a test")
 					return id, err
-				}, nil},
+				}, dry(run.CancelOperation, nil)},
 				{"keep", func() { w.create(); w.kept = true }, func(ctx context.Context, r *run.Runner) (string, error) {
 					_, err := r.Cancel(ctx, id, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
 					return id, err
-				}, nil},
-				{"switch", w.create, operate(moves.Switch, &reshardv1.SwitchArgs{}), nil},
-				{"reverse", func() { w.create(); w.switchOver() }, operate(moves.Reverse, quick()), nil},
-				{"complete", func() { w.create(); w.switchOver() }, operate(moves.Complete, nil), nil},
+				}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: proto.Bool(true)})},
+				{"switch", w.create, operate(moves.Switch, &reshardv1.SwitchArgs{}), dry(moves.Switch, &reshardv1.SwitchArgs{})},
+				{"reverse", func() { w.create(); w.switchOver() }, operate(moves.Reverse, quick()), dry(moves.Reverse, quick())},
+				{"complete", func() { w.create(); w.switchOver() }, operate(moves.Complete, nil), dry(moves.Complete, nil)},
+				{"rename", func() { w.create(); w.switchOver() }, operate(moves.Complete, rename), dry(moves.Complete, rename)},
 			} {
 				if !slices.Contains(operations, op.name) || os.Getenv("PELORUS_LONG") == "" && (int(chance%2)+i)%len(families) != nth {
 					continue

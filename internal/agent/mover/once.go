@@ -71,7 +71,7 @@ func (s *stream) once(ctx context.Context) error {
 	}
 	files := true
 	for _, i := range places {
-		takes, err := s.connect(ctx, &cfg, i, sessions()/len(places)-1)
+		takes, err := s.connect(ctx, &cfg, i, sessions()/len(places))
 		if err != nil {
 			to := s.movement.GetTargets()[i]
 			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
@@ -102,8 +102,8 @@ func (s *stream) once(ctx context.Context) error {
 // onDDL are the policies; any other one stops.
 var onDDL = map[reshardv1.OnDdl]copy.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copy.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copy.IgnoreDDL}
 
-// connect adds a target of the movement to those of a copy, with so many lanes, and says whether it takes rows as files. The caller closes the sessions, also after an error.
-func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, lanes int) (files bool, err error) {
+// connect adds a target of the movement to those of a copy, with its share of so many sessions, and says whether it takes rows as files. The caller closes the sessions, also after an error.
+func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, sessions int) (files bool, err error) {
 	to := s.movement.GetTargets()[at]
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
@@ -132,7 +132,7 @@ func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, lanes int) (
 		return false, err
 	}
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && len(t.Lanes) < lanes { // sessions whose rows count into the same groups would stand in each other's way
+	for !grouped && 1+len(t.Lanes) < sessions/len(into[at]) { // sessions whose rows count into the same groups would stand in each other's way
 		lane, err := s.dial(ctx, to)
 		if err != nil {
 			return false, err

@@ -63,15 +63,12 @@ func (p *pacer) look(ctx context.Context) (took time.Duration, statements uint64
 
 // pace is for copy.Config.
 func (p *pacer) pace(ctx context.Context, quiet func()) error {
-	if p.at.IsZero() {
-		_, _, err := p.look(ctx)
-		return err
-	}
 	if err := cmp.Or(p.yield(ctx, quiet), p.replicas(ctx)); err != nil {
 		return err
 	}
+	first := p.at.IsZero()
 	took, n, err := p.look(ctx)
-	if err != nil {
+	if err != nil || first {
 		return err
 	}
 	rest := p.governor.Worked(took, n)

@@ -78,7 +78,7 @@ func (t *told) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.now
-	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Leg: m.Leg, Copied: &p.Done, Rows: &p.Rows, Changes: &p.Changes, NeverHeals: proto.Bool(neverHeals(t.err))}
+	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Leg: m.Leg, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, NeverHeals: proto.Bool(neverHeals(t.err))}
 	if t.err != nil {
 		out.Error = proto.String(t.err.Error())
 	}

@@ -706,8 +706,10 @@ type CompleteArgs struct {
 	// keep_routing_rules leaves the rules by which statements for moved tables find them under their old names. Unless said otherwise they stay where keep_data leaves
 	// old rows that somebody could take for the present ones.
 	KeepRoutingRules *bool `protobuf:"varint,4,opt,name=keep_routing_rules,json=keepRoutingRules" json:"keep_routing_rules,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// rename_tables lets the tables that keep_data leaves be called _NAME_old. It needs keep_data, so that whoever does not know it drops nothing.
+	RenameTables  *bool `protobuf:"varint,5,opt,name=rename_tables,json=renameTables" json:"rename_tables,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CompleteArgs) Reset() {
@@ -764,6 +766,13 @@ func (x *CompleteArgs) GetForceUnreachable() bool {
 func (x *CompleteArgs) GetKeepRoutingRules() bool {
 	if x != nil && x.KeepRoutingRules != nil {
 		return *x.KeepRoutingRules
+	}
+	return false
+}
+
+func (x *CompleteArgs) GetRenameTables() bool {
+	if x != nil && x.RenameTables != nil {
+		return *x.RenameTables
 	}
 	return false
 }
@@ -1317,12 +1326,13 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x11force_unreachable\x18\x04 \x01(\bR\x10forceUnreachable\">\n" +
 	"\n" +
 	"ResumeArgs\x120\n" +
-	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xab\x01\n" +
+	"\x06on_ddl\x18\x01 \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\"\xd0\x01\n" +
 	"\fCompleteArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12#\n" +
 	"\rremove_shards\x18\x02 \x01(\bR\fremoveShards\x12+\n" +
 	"\x11force_unreachable\x18\x03 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x04 \x01(\bR\x10keepRoutingRules\"\x84\x01\n" +
+	"\x12keep_routing_rules\x18\x04 \x01(\bR\x10keepRoutingRules\x12#\n" +
+	"\rrename_tables\x18\x05 \x01(\bR\frenameTables\"\x84\x01\n" +
 	"\n" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +

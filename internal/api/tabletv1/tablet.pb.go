@@ -1073,7 +1073,9 @@ type StreamStatus struct {
 	// indexing says that all rows are there, and the targets make their indexes.
 	Indexing *bool `protobuf:"varint,14,opt,name=indexing" json:"indexing,omitempty"`
 	// waits_for is what the stream waits for, such as other work that it leaves room for; absent if it goes at full speed.
-	WaitsFor      *string `protobuf:"bytes,15,opt,name=waits_for,json=waitsFor" json:"waits_for,omitempty"`
+	WaitsFor *string `protobuf:"bytes,15,opt,name=waits_for,json=waitsFor" json:"waits_for,omitempty"`
+	// bytes are those of the rows that were copied, as the server has sent them.
+	Bytes         *uint64 `protobuf:"varint,16,opt,name=bytes" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1211,6 +1213,13 @@ func (x *StreamStatus) GetWaitsFor() string {
 		return *x.WaitsFor
 	}
 	return ""
+}
+
+func (x *StreamStatus) GetBytes() uint64 {
+	if x != nil && x.Bytes != nil {
+		return *x.Bytes
+	}
+	return 0
 }
 
 // CloneStatus is the present copy of another tablet's data, or the last; absent if there never was one.
@@ -5359,7 +5368,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xc5\x03\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xdb\x03\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x10\n" +
 	"\x03leg\x18\x02 \x01(\rR\x03leg\x12\x14\n" +
@@ -5379,7 +5388,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x10table_total_rows\x18\f \x01(\x04R\x0etableTotalRows\x12&\n" +
 	"\x0frows_per_second\x18\r \x01(\x01R\rrowsPerSecond\x12\x1a\n" +
 	"\bindexing\x18\x0e \x01(\bR\bindexing\x12\x1b\n" +
-	"\twaits_for\x18\x0f \x01(\tR\bwaitsFor\"\xf0\x01\n" +
+	"\twaits_for\x18\x0f \x01(\tR\bwaitsFor\x12\x14\n" +
+	"\x05bytes\x18\x10 \x01(\x04R\x05bytes\"\xf0\x01\n" +
 	"\vCloneStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05donor\x18\x02 \x01(\tR\x05donor\x123\n" +

@@ -347,17 +347,44 @@ func (a *commands) reshardResume() *cobra.Command {
 
 func (a *commands) reshardVerify() *cobra.Command {
 	var want wish
+	var every time.Duration
 	cmd := &cobra.Command{
 		Use: "verify KEYSPACE.NAME", Short: "Compare all rows of both sides", Args: console.ExactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMoved(cmd, args[0], want) },
+		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMoved(cmd, args[0], want, every) },
 	}
 	a.JSONFlag(cmd)
 	want.flags(cmd, "until all is compared")
+	cmd.Flags().DurationVar(&every, "every", 0, "wait, and compare all again after this time, until rows differ or the workflow is over")
 	return cmd
 }
 
-// verifyMoved compares both sides of a workflow that moves rows.
-func (a *commands) verifyMoved(cmd *cobra.Command, id string, want wish) error {
+// verifyMoved compares both sides of a workflow that moves rows, again and again if every is a time. The workflow rests in between, so that its traffic can be turned.
+func (a *commands) verifyMoved(cmd *cobra.Command, id string, want wish, every time.Duration) error {
+	if every <= 0 || want.dryRun {
+		return a.verifyOnce(cmd, id, want)
+	}
+	for round := 0; ; round++ {
+		res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
+		if err != nil {
+			return err
+		}
+		switch state := res.GetWorkflow().GetState(); {
+		case round > 0 && workflow.Final(state):
+			return nil
+		case round == 0 || state == workflowv1.State_STATE_RESTING:
+			if err := a.verifyOnce(cmd, id, wish{wait: true}); err != nil && (round == 0 || console.ExitCode(err) != console.ExitRefused) {
+				return err
+			}
+		}
+		select {
+		case <-time.After(every):
+		case <-cmd.Context().Done():
+			return cmd.Context().Err()
+		}
+	}
+}
+
+func (a *commands) verifyOnce(cmd *cobra.Command, id string, want wish) error {
 	res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, DryRun: &want.dryRun, By: proto.String(console.User())})
 	if err != nil {
 		return err
@@ -414,7 +441,7 @@ func (a *commands) reshardReverse() *cobra.Command {
 
 func (a *commands) reshardComplete() *cobra.Command {
 	var want wish
-	var keep, remove, force, rules bool
+	var keep, rename, remove, force, rules bool
 	cmd := &cobra.Command{
 		Use: "complete KEYSPACE.NAME", Short: "Make a switch final: the old side loses the rows", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -422,6 +449,9 @@ func (a *commands) reshardComplete() *cobra.Command {
 				KeepData: console.Given(cmd, "keep-data", keep), RemoveShards: console.Given(cmd, "remove-shards", remove),
 				ForceUnreachable: console.Given(cmd, "force-unreachable", force), KeepRoutingRules: console.Given(cmd, "keep-routing-rules", rules),
 			}, DryRun: &want.dryRun, By: proto.String(console.User())}
+			if rename {
+				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
+			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CompleteReshard, req)
 			if err != nil {
 				return err
@@ -431,6 +461,7 @@ func (a *commands) reshardComplete() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().BoolVar(&keep, "keep-data", false, "leave the old side its tables")
+	cmd.Flags().BoolVar(&rename, "rename-tables", false, "leave the old side its tables as _NAME_old")
 	cmd.Flags().BoolVar(&remove, "remove-shards", false, "reshard: stop the source shards' servers, and remove the shards from the topology")
 	cmd.Flags().BoolVar(&force, "force-unreachable", false, "leave what can't be reached to that shard's agent, which removes it when it is back")
 	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "moved tables: let statements find them under their old keyspace too (default with --keep-data)")

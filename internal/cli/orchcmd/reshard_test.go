@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
@@ -20,6 +21,15 @@ import (
 type fakeReshards struct {
 	controlv1connect.UnimplementedReshardServiceHandler
 	record *workflowv1.Workflow
+	// states are what the workflow is in at each look, verified how often it was asked to compare.
+	states   []workflowv1.State
+	verified int
+}
+
+func (f *fakeReshards) GetReshard(context.Context, *connect.Request[controlv1.GetReshardRequest]) (*connect.Response[controlv1.GetReshardResponse], error) {
+	now := record(f.states[0], workflowv1.StepState_STEP_STATE_DONE)
+	f.states = f.states[1:]
+	return connect.NewResponse(&controlv1.GetReshardResponse{Workflow: now}), nil
 }
 
 func (f *fakeReshards) PauseReshard(context.Context, *connect.Request[controlv1.PauseReshardRequest]) (*connect.Response[controlv1.PauseReshardResponse], error) {
@@ -31,6 +41,7 @@ func (f *fakeReshards) ResumeReshard(context.Context, *connect.Request[controlv1
 }
 
 func (f *fakeReshards) VerifyReshard(context.Context, *connect.Request[controlv1.VerifyReshardRequest]) (*connect.Response[controlv1.VerifyReshardResponse], error) {
+	f.verified++
 	return connect.NewResponse(&controlv1.VerifyReshardResponse{Workflow: f.record}), nil
 }
 
@@ -61,5 +72,43 @@ func TestWaitingForWishes(t *testing.T) {
 		if code != tt.code || !strings.Contains(out, "shop.move") {
 			t.Errorf("%s, then %s: exit code %d, want %d\n%s%s", tt.verb, tt.then.GetState(), code, tt.code, out, errOut)
 		}
+	}
+}
+
+// TestVerifyAgain: --every compares whenever the workflow rests, until that is over or rows differ.
+func TestVerifyAgain(t *testing.T) {
+	const rests, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
+	for differ, want := range map[bool][2]int{false: {0, 3}, true: {console.ExitFailed, 1}} {
+		then := record(rests, workflowv1.StepState_STEP_STATE_DONE)
+		if differ {
+			then.Operation.Back, then.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows differ")
+		}
+		fake := &fakeReshards{record: record(runs, workflowv1.StepState_STEP_STATE_BEGUN), states: []workflowv1.State{rests, rests, runs, rests, workflowv1.State_STATE_DONE}}
+		mux := http.NewServeMux()
+		mux.Handle(controlv1connect.NewReshardServiceHandler(fake))
+		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{then}}))
+		srv := httptest.NewServer(mux)
+		code, out, errOut := run(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify", "shop.move", "--every=1ms")
+		srv.Close()
+		if got := [2]int{code, fake.verified}; got != want {
+			t.Errorf("rows differ: %v; exit code and comparisons %v, want %v\n%s%s", differ, got, want, out, errOut)
+		}
+	}
+}
+
+// TestStreamLines: each shard has a bar, and so has the table under way.
+func TestStreamLines(t *testing.T) {
+	got := strings.Join(streamLines([]*controlv1.ShardStream{
+		{Shard: proto.String("-80"), Status: &tabletv1.StreamStatus{
+			Copied: proto.Bool(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000), Bytes: proto.Uint64(2_500_000), RowsPerSecond: proto.Float64(50),
+			Table: proto.String("item"), TableRows: proto.Uint64(100), TableTotalRows: proto.Uint64(400),
+		}},
+		{Shard: proto.String("80-"), Status: &tabletv1.StreamStatus{Copied: proto.Bool(true), Changes: proto.Uint64(7)}},
+	}), "\n")
+	const want = `-80  [############............]  50 %  500 of about 1000 rows (2.5 MB), 50/s, about 10s left
+     [######..................]  25 %  100 of about 400 in table item
+80-  follows, 7 changes so far`
+	if got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

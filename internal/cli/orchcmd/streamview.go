@@ -59,6 +59,9 @@ func streamWords(s *controlv1.ShardStream) string {
 func copyWords(st *tabletv1.StreamStatus) string {
 	total := max(st.GetTotalRows(), st.GetRows())
 	out := bar(percent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
+	if st.Bytes != nil {
+		out += fmt.Sprintf(" (%.1f MB)", float64(st.GetBytes())/1e6)
+	}
 	if rate := st.GetRowsPerSecond(); rate >= 1 {
 		left := time.Duration(float64(total-st.GetRows()) / rate * float64(time.Second))
 		out += fmt.Sprintf(", %.0f/s, about %s left", rate, left.Round(time.Second))

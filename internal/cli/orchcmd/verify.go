@@ -29,7 +29,7 @@ func (a *commands) verifyCommand() *cobra.Command {
 			"With the name of a workflow that moves rows it compares both sides of that, like `pelorus reshard verify`.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], ".") {
-				return a.verifyMoved(cmd, args[0], wish{wait: wait})
+				return a.verifyMoved(cmd, args[0], wish{wait: wait}, every)
 			}
 			keyspace, shard, one := strings.Cut(args[0], "/")
 			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(console.User())}

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -58,8 +59,9 @@ type Writer struct {
 	open bool
 	// writing and leading are locked while conn and the lanes are in use.
 	writing, leading sync.Mutex
-	// after is time.After.
-	after func(time.Duration) <-chan time.Time
+	// gaveUp is when a run has last waited in vain for its turn, by the timer that after gives.
+	gaveUp atomic.Pointer[time.Time]
+	after  func(time.Duration) <-chan time.Time
 }
 
 // Newest returns the epoch of a stream's owner. ErrSuperseded says that the stream is no more.
@@ -128,6 +130,32 @@ func Remove(ctx context.Context, conn *client.Conn, database string, drop, empty
 		}
 	}
 	return nil
+}
+
+// Retire gives tables of a database the names that move.Retired has for them, and opens them if they were closed. What is not there is no error, so that it may be done again.
+func Retire(ctx context.Context, conn *client.Conn, database string, tables []string) error {
+	for _, table := range tables {
+		there, err := Has(ctx, conn, database, table)
+		if err == nil && there {
+			_, err = conn.Exec(ctx, move.Retire(database, table))
+		}
+		if err == nil {
+			err = Open(ctx, conn, database, table) // triggers keep their names
+		}
+		if err != nil {
+			return fmt.Errorf("rename table %s: %w", table, err)
+		}
+	}
+	return nil
+}
+
+// Has says whether a database has a table or a view of a name.
+func Has(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
+	_, err := conn.Exec(ctx, move.Touch(database, table))
+	if answer, ok := errors.AsType[*wire.MySQLError](err); ok && (answer.Errno == errNoTable || answer.Errno == errNoDatabase) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // Open lets a table be written to again that move.CloseTable has closed. One that is open, or gone, is no error.

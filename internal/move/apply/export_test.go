@@ -2,7 +2,7 @@ package apply
 
 import "time"
 
-// GiveUpAt lets a step that waits for its turn keep its locks until something comes, however long that takes.
+// GiveUpAt lets a run that waits for its turn keep its locks until something comes, however long that takes.
 func (w *Writer) GiveUpAt(c <-chan time.Time) {
 	w.after = func(time.Duration) <-chan time.Time { return c }
 }

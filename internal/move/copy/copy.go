@@ -91,7 +91,7 @@ type Config struct {
 	Allowed func(ctx context.Context) error
 	// Finish is called once all rows are there, while changes are followed; the copy is complete when it returns. nil does nothing.
 	Finish func(ctx context.Context) error
-	// Pace is called after each part, and may wait. quiet returns once the copy neither reads nor writes. nil is never to wait.
+	// Pace is called before the first part and after each, and may wait. quiet returns once the copy neither reads nor writes. nil is never to wait.
 	Pace func(ctx context.Context, quiet func()) error
 	// Told is called after each part and each batch of changes; nil for nobody. An error ends the copy.
 	Told func(Progress) error
@@ -106,8 +106,9 @@ type Progress struct {
 	After  move.Place `json:"after,omitempty"`
 	Copied bool       `json:"copied,omitempty"`
 	Done   bool       `json:"done,omitempty"`
-	// Rows were copied, TableRows of them of the table under way.
+	// Rows were copied, TableRows of them of the table under way. Bytes were read for that, also for rows that are copied a second time.
 	Rows      uint64 `json:"rows"`
+	Bytes     uint64 `json:"bytes,omitempty"`
 	TableRows uint64 `json:"table_rows"`
 	// Since is that of Succeeds.
 	Since int64 `json:"since,omitempty"`
@@ -123,7 +124,6 @@ type Progress struct {
 // copier is a copy under way.
 type copier struct {
 	Config
-	source  *client.Conn
 	router  *Router
 	feed    *feed.Feed[[]Change]
 	tally   *feed.Tally
@@ -140,8 +140,8 @@ type copier struct {
 	have []gtid.Position
 	// alterations are those of each target.
 	alterations []Alterations
-	// part is how many rows the next part is to have.
-	part int
+	// partRows is how many rows the next part is to have.
+	partRows int
 }
 
 // Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrAgain, ErrNowhere, or the servers' own.
@@ -153,12 +153,12 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 		c.into = append(c.into, t.As(cfg.Into, t.Into))
 	}
-	var err error
-	if c.source, err = cfg.Dial(ctx); err != nil {
+	source, err := cfg.Dial(ctx)
+	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
-	defer func() { _ = c.source.Close() }()
-	from, err := c.take(ctx)
+	defer source.Close()
+	from, err := c.take(ctx, source)
 	if err != nil {
 		return err
 	}
@@ -171,9 +171,10 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if err := c.sameHistory(ctx); err != nil {
+	if err := c.sameHistory(ctx, source); err != nil {
 		return err
 	}
+	_ = source.Close() // it has only read
 	if err := c.level(ctx); err != nil {
 		return err
 	}
@@ -209,8 +210,8 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 // sameHistory refuses a source that lacks what a target has from it: another server reigns there, and the one before had more.
-func (c *copier) sameHistory(ctx context.Context) error {
-	now, err := feed.Position(ctx, c.source)
+func (c *copier) sameHistory(ctx context.Context, source *client.Conn) error {
+	now, err := feed.Position(ctx, source)
 	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
@@ -292,14 +293,14 @@ func (c *copier) table() (int, error) {
 }
 
 // take takes the streams over. It returns the position that all targets have, and leaves the progress of the one that is least far.
-func (c *copier) take(ctx context.Context) (from gtid.Position, err error) {
+func (c *copier) take(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
 	for i, t := range c.Targets {
 		w, position, progress, err := apply.Take(ctx, t.Conn, t.Stream, c.Epoch)
 		if err != nil {
 			return from, err
 		}
 		family := gtid.MySQL
-		if c.source.IsMariaDB() { // the position is in its history, whatever the target is
+		if source.IsMariaDB() { // the position is in its history, whatever the target is
 			family = gtid.MariaDB
 		}
 		at, err := gtid.Parse(family, position)

@@ -33,6 +33,8 @@ type bed struct {
 	from   *client.Conn
 	tables []copy.Table
 	ranges []vindex.KeyRange
+	// asked is that of overheard.
+	asked func(query string)
 }
 
 func dial(ctx context.Context, s *servers.Server, session []string) (*client.Conn, error) {

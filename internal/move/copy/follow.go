@@ -61,14 +61,14 @@ func (c *copier) follow(ctx context.Context) error {
 		if err := c.collect(run, batches); err != nil {
 			return c.sendBefore(ctx, batches, err)
 		}
-		if err := c.step(l, batches, c.now); err != nil {
+		if err := c.add(l, batches, c.now); err != nil {
 			return err
 		}
 	}
 	return c.hand(ctx, l)
 }
 
-// leastRun is from how many changes on they are worth a session of their own.
+// leastRun is from how many changes on they are worth a session of their own: at 20 µs each they take ten times as long as the commit that this costs.
 const leastRun = 500
 
 // runs cuts transactions into runs of about as many changes, at most one for each session with a target. It is a single one with statements, or parts of a transaction.

@@ -15,33 +15,33 @@ const idleTime = 5 * time.Second
 
 // load is what all targets are to write next: each its own rows, and how far the copy is with them.
 type load struct {
-	// steps are those of each target, as many for all of them.
-	steps [][]apply.Step
-	next  Progress
-	// part says that it ends within a transaction, which the next one goes on with.
-	part bool
+	// runs are those of each target, as many for all of them.
+	runs [][]apply.Run
+	next Progress
+	// open says that it ends within a transaction, which the next one goes on with.
+	open bool
 	// left are the targets that have not written it yet; written is closed when there are none.
 	left    atomic.Int32
 	written chan struct{}
 }
 
 func (c *copier) newLoad() *load {
-	l := &load{steps: make([][]apply.Step, len(c.writers)), written: make(chan struct{})}
+	l := &load{runs: make([][]apply.Run, len(c.writers)), written: make(chan struct{})}
 	l.left.Store(int32(len(c.writers)))
 	return l
 }
 
-// send hands a load of one step to all targets.
+// send hands a load of one run to all targets.
 func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progress) error {
 	l := c.newLoad()
-	if err := c.step(l, batches, next); err != nil {
+	if err := c.add(l, batches, next); err != nil {
 		return err
 	}
 	return c.hand(ctx, l)
 }
 
-// step adds to a load what was collected until now.
-func (c *copier) step(l *load, batches [][]*move.Batch, next Progress) error {
+// add adds to a load what was collected until now.
+func (c *copier) add(l *load, batches [][]*move.Batch, next Progress) error {
 	now, err := c.tally.Position()
 	if err != nil {
 		return err
@@ -61,15 +61,15 @@ func (c *copier) step(l *load, batches [][]*move.Batch, next Progress) error {
 				c.have[i] = gtid.Position{}
 			}
 		}
-		l.steps[i] = append(l.steps[i], apply.Step{Batches: batches[i], Position: position, Progress: progress[i]})
+		l.runs[i] = append(l.runs[i], apply.Run{Batches: batches[i], Position: position, Progress: progress[i]})
 	}
-	l.next, l.part = next, c.within
+	l.next, l.open = next, c.within
 	return nil
 }
 
 // hand gives a load to all targets. Each writes at its own pace: one load may wait while another is written.
 func (c *copier) hand(ctx context.Context, l *load) error {
-	if l.part && (c.last == nil || !c.last.part) {
+	if l.open && (c.last == nil || !c.last.open) {
 		if err := c.alone(ctx); err != nil {
 			return err
 		}
@@ -87,12 +87,12 @@ func (c *copier) hand(ctx context.Context, l *load) error {
 
 // write writes one target's share of a load.
 func (l *load) write(ctx context.Context, at int, w *apply.Writer) error {
-	steps := l.steps[at]
-	l.steps[at] = nil
-	switch first := steps[0]; {
-	case len(steps) > 1:
-		return w.WriteAll(ctx, steps)
-	case l.part:
+	runs := l.runs[at]
+	l.runs[at] = nil
+	switch first := runs[0]; {
+	case len(runs) > 1:
+		return w.WriteAll(ctx, runs)
+	case l.open:
 		return w.Part(ctx, first.Batches, first.Position, first.Progress)
 	default:
 		return w.Write(ctx, first.Batches, first.Position, first.Progress)
@@ -137,7 +137,7 @@ func (c *copier) pour(ctx context.Context, at int, w *apply.Writer) error {
 			if l.left.Add(-1) > 0 {
 				continue
 			}
-			if c.Told != nil && !l.part {
+			if c.Told != nil && !l.open {
 				if err := c.Told(l.next); err != nil {
 					return err
 				}

@@ -30,13 +30,18 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 	if c.now.Copied {
 		return nil
 	}
+	if c.Pace != nil {
+		if err := c.Pace(ctx, func() {}); err != nil {
+			return err
+		}
+	}
 	if err := c.catchUp(ctx); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	c.part = first(c.Tables[at])
+	c.partRows = first(c.Tables[at])
 	r := &reader{Config: &c.Config, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
-	next := r.begin(ctx, at, c.now.After, c.part)
+	next := r.begin(ctx, at, c.now.After, c.partRows)
 	defer func() {
 		cancel()
 		<-next.done
@@ -60,14 +65,14 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 			if err := c.catchUp(ctx); err != nil {
 				return err
 			}
-			c.part = max(1, c.part/growth)
-			next, began = r.begin(ctx, at, c.now.After, c.part), time.Now()
+			c.partRows = max(1, c.partRows/growth)
+			next, began = r.begin(ctx, at, c.now.After, c.partRows), time.Now()
 			continue
 		}
 		var progress Progress
 		progress, at = c.behind(p, time.Since(began))
 		if began = time.Now(); !progress.Copied {
-			next = r.begin(ctx, at, progress.After, c.part)
+			next = r.begin(ctx, at, progress.After, c.partRows)
 		}
 		p.fill(batches)
 		if err := c.send(ctx, batches, progress); err != nil {
@@ -86,7 +91,7 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 			if err := c.catchUp(ctx); err != nil {
 				return err
 			}
-			next, began = r.begin(ctx, at, c.now.After, c.part), time.Now()
+			next, began = r.begin(ctx, at, c.now.After, c.partRows), time.Now()
 		}
 	}
 	return nil
@@ -145,12 +150,13 @@ func (c *copier) behind(p *part, took time.Duration) (next Progress, at int) {
 		at, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
 		next.Table, next.After = c.Tables[at].Name, ch.end()
 		next.Rows, next.TableRows = next.Rows+uint64(len(ch.rows)), next.TableRows+uint64(len(ch.rows))
+		next.Bytes += uint64(ch.bytes)
 		switch {
 		case next.After != nil:
-			c.part = fit(rows, bytes, took)
+			c.partRows = fit(c.Tables[at], rows, bytes, took)
 		case at+1 < len(c.Tables):
 			at, rows, bytes = at+1, 0, 0
-			next.Table, next.TableRows, c.part = c.Tables[at].Name, 0, first(c.Tables[at])
+			next.Table, next.TableRows, c.partRows = c.Tables[at].Name, 0, first(c.Tables[at])
 		default:
 			next.Table, next.TableRows, next.Copied = "", 0, true
 		}
@@ -166,8 +172,11 @@ func first(t Table) int {
 	return leastChunk
 }
 
-// fit is how many rows the next part should have, after one of n rows with so many bytes has taken so long.
-func fit(n, bytes int, took time.Duration) int {
-	more := min(growth, float64(partTime)/float64(max(took, time.Microsecond)), partBytes/float64(max(bytes, 1)))
-	return max(1, min(mostPart, int(float64(n)*more)))
+// fit is how many rows the next part should have, after one of n rows with so many bytes has taken so long. Where the time goes into finding the rows, fewer of them do not save any.
+func fit(t Table, n, bytes int, took time.Duration) int {
+	rows := float64(n) * min(growth, partBytes/float64(max(bytes, 1)))
+	if t.Seekable() {
+		rows = min(rows, max(leastChunk, float64(n)*float64(partTime)/float64(max(took, time.Microsecond))))
+	}
+	return max(1, min(mostPart, int(rows)))
 }

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// leastChunk is from how many rows on they are worth a session of their own.
+// leastChunk is from how many rows on they are worth a session of their own. So many ordinary rows, of 64 KB at most, are no more than mostBytes.
 const leastChunk = 256
 
 // part is what is read at one time, and written in one transaction: chunks that follow each other without a gap, of one table or of several. So one place says how far a copy is.
@@ -97,16 +97,23 @@ func (r *reader) begin(ctx context.Context, table int, after move.Place, n int) 
 	return p
 }
 
-// cut finds the chunks of a part, and lets each be read as soon as it is known. Where a table ends the part goes on with the next one, unless a few of its rows may fill the memory.
+// alone says that a chunk of a table has none beside it: since a few rows may fill the memory, or since it costs as much to find its end as to read it.
+func (t Table) alone() bool { return t.Bulky() || !t.Seekable() }
+
+// cut finds the chunks of a part, and lets each be read as soon as it is known. Where a table ends the part goes on with the next one.
 func (r *reader) cut(ctx context.Context, p *part, work *errgroup.Group, table int, after move.Place, n int) (err error) {
 	left := max(1, min(len(r.conns), n/leastChunk)) // chunks of this table
+	if r.Tables[table].alone() {
+		left = 1
+	}
 	for i, size := 0, n/left; ; i++ {
 		if r.conns[i] == nil {
 			if r.conns[i], err = r.Dial(ctx); err != nil {
 				return fmt.Errorf("copy: %w", err)
 			}
 		}
-		t, last := r.Tables[table], i+1 == len(r.conns)
+		t := r.Tables[table]
+		last := i+1 == len(r.conns) || t.alone()
 		ch := &chunk{table: table, Range: move.Range{After: after}, most: size}
 		if !last {
 			_, end, err := r.conns[i].QueryAll(ctx, t.Next(after, size))
@@ -124,7 +131,7 @@ func (r *reader) cut(ctx context.Context, p *part, work *errgroup.Group, table i
 			}
 			return nil
 		})
-		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].Bulky() {
+		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].alone() {
 			table, left, size = table+1, 1, leastChunk
 		} else if after == nil {
 			left = 0

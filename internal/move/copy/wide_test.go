@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
+	"strings"
 	"sync"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copy"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/test/servers"
 )
@@ -24,7 +28,7 @@ func (b *bed) whole(epoch uint64, until func(copy.Progress) bool) (last copy.Pro
 	}
 	to := copy.Target{Conn: b.dial(b.split[0]), Stream: "s", Lanes: []*client.Conn{b.dial(b.split[0]), b.dial(b.split[0]), b.dial(b.split[0])}}
 	cfg := copy.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, Readers: 4, ServerID: 99, Epoch: epoch, Targets: []copy.Target{to},
+		Dial: b.overheard, Readers: 4, ServerID: 99, Epoch: epoch, Targets: []copy.Target{to},
 		Told: func(p copy.Progress) error {
 			if last = p; until(p) {
 				return errEnough
@@ -42,6 +46,40 @@ func (b *bed) whole(epoch uint64, until func(copy.Progress) bool) (last copy.Pro
 		c.Close()
 	}
 	return last, tables
+}
+
+// overheard opens a session on the source of which b.asked hears each command before it is sent.
+func (b *bed) overheard(ctx context.Context) (*client.Conn, error) {
+	if b.asked == nil {
+		return dial(ctx, b.source, move.Session())
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	go func() {
+		in, err := l.Accept()
+		if err != nil {
+			return
+		}
+		defer in.Close()
+		out, err := net.Dial("unix", b.source.Socket)
+		if err != nil {
+			return
+		}
+		defer out.Close()
+		go func() { _, _ = io.Copy(in, out) }() // either end says why it has failed
+		_, _ = io.Copy(out, io.TeeReader(in, ear(b.asked)))
+	}()
+	return client.Dial(ctx, client.Config{Addr: l.Addr().String(), User: "root", InitSQL: move.Session()})
+}
+
+type ear func(string)
+
+func (e ear) Write(p []byte) (int, error) {
+	e(string(p))
+	return len(p), nil
 }
 
 // both runs statements on the source and on the first target, and lets the stream begin behind them.
@@ -75,7 +113,7 @@ func TestManyTables(t *testing.T) {
 	b := newBed(t, servers.MariaDB)
 	sizes, all := []int{0, 1, 255, 256, 257, 512, 9000, 0, 3}, 0
 	for len(sizes) < 60 {
-		sizes = append(sizes, rand.IntN(100))
+		sizes = append(sizes, len(sizes))
 	}
 	b.run(b.from, "DROP DATABASE shop")
 	b.both("CREATE DATABASE wide", "CREATE TABLE wide.t03b (id INT PRIMARY KEY, doc LONGBLOB)", "CREATE TABLE wide.t20b (id INT PRIMARY KEY, doc VARBINARY(60000))")
@@ -89,9 +127,10 @@ func TestManyTables(t *testing.T) {
 	b.run(b.from, "INSERT INTO wide.t03b SELECT seq, REPEAT('x', IF(seq > 10, 3000000, 1)) FROM wide.seq_1_to_20", "INSERT INTO wide.t20b SELECT seq, REPEAT('x', IF(seq > 300, 60000, 1)) FROM wide.seq_1_to_900")
 	b.both() // the rows are there before the stream begins
 	b.whole(1, func(p copy.Progress) bool { return p.Part >= 3 })
-	p, tables := b.whole(2, func(p copy.Progress) bool { return p.Done })
-	if b.equal(tables); p.Rows != uint64(all+920) || p.Part >= len(sizes) {
-		t.Errorf("%d rows of %d tables were copied in %d parts, want %d rows", p.Rows, len(tables), p.Part, all+920)
+	under := map[string]bool{}
+	p, tables := b.whole(2, func(p copy.Progress) bool { under[p.Table] = true; return p.Done })
+	if b.equal(tables); p.Rows != uint64(all+920) || p.Bytes < 66e6 || len(under) > len(tables)/2 {
+		t.Errorf("%d rows of %d bytes were copied, and parts have ended in %d of %d tables; want %d rows", p.Rows, p.Bytes, len(under), len(tables), all+920)
 	}
 }
 
@@ -130,5 +169,67 @@ func TestBacklog(t *testing.T) {
 			_, tables := b.whole(5, func(p copy.Progress) bool { return p.Position.Contains(end).IsTrue() })
 			b.equal(tables)
 		})
+	}
+}
+
+// TestKeys: chunks end and begin at the same row, whatever the key is made of, also when more rows come into one than it was cut for.
+func TestKeys(t *testing.T) {
+	keys := [][2]string{
+		{"k VARCHAR(30) CHARACTER SET utf8mb4 PRIMARY KEY", "CONCAT(ELT(1 + id % 4, 'ß', 'A', 'ä', '😀'), id)"},
+		{"k VARCHAR(30) CHARACTER SET latin1 PRIMARY KEY", "CONCAT(ELT(1 + id % 3, 'ÿ', 'B', 'é'), id)"},
+		{"k VARBINARY(16) PRIMARY KEY", "CONCAT(x'00', CHAR(id % 256), x'ff', id)"},
+		{"k BIT(64) PRIMARY KEY", "18446744073709551615 - id * 1000"}, {"k INT(7) ZEROFILL PRIMARY KEY", "id"}, {"k DECIMAL(30, 10) PRIMARY KEY", "(id - 500) / 7"},
+		{"k TIMESTAMP(3) NOT NULL, n INT, PRIMARY KEY (k, n)", "FROM_UNIXTIME(1e9 + id % 7 + 0.5), id"},
+		{"k ENUM('z', 'y', 'x'), n INT, PRIMARY KEY (k, n)", "1 + id % 3, id"}, {"n INT, k SET('z', 'y', 'x'), PRIMARY KEY (n, k)", "id DIV 8, id % 8"},
+		{"k INT, n INT, PRIMARY KEY (k, n DESC)", "id % 5, id"}, {"k INT, PRIMARY KEY (k DESC)", "id"},
+	}
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			const each = 2000
+			b := newBed(t, family)
+			b.both("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY)")
+			for i, k := range keys {
+				b.both(fmt.Sprintf("CREATE TABLE wide.t%02d (%s)", i, k[0]))
+				b.run(b.from, fmt.Sprintf("INSERT INTO wide.t%02d SELECT %s FROM (SELECT CAST(id AS SIGNED) AS id FROM shop.item WHERE id <= %d) s", i, k[1], each))
+			}
+			b.run(b.from, "INSERT INTO wide.a SELECT id * 100000 FROM shop.item")
+			b.both()
+			// The log does not have these rows, so that only their chunk can bring them. They come between the search for its end and its reading.
+			unlogged := b.dial(b.source)
+			b.run(unlogged, "SET sql_log_bin = 0")
+			var once sync.Once
+			b.asked = func(query string) {
+				var after int
+				if _, err := fmt.Sscanf(query[max(0, strings.Index(query, "(`id` > ")):], "(`id` > %d) AND", &after); err == nil {
+					once.Do(func() { b.one(unlogged, fmt.Sprintf("INSERT INTO wide.a SELECT %d + id FROM shop.item", after)) })
+				}
+			}
+			p, tables := b.whole(1, func(p copy.Progress) bool { return p.Done })
+			if b.equal(tables); p.Rows != uint64(2*rows+each*len(keys)) {
+				t.Errorf("%d rows were copied, want %d", p.Rows, 2*rows+each*len(keys))
+			}
+		})
+	}
+}
+
+// TestDiverged: a source that lacks what a target has got from the one before it is not followed. Nor does a position of 100 KB stand in the way.
+func TestDiverged(t *testing.T) {
+	b := newBed(t, servers.MySQL)
+	var old []string
+	for i := range 2500 {
+		old = append(old, fmt.Sprintf("00000000-0000-0000-0000-%012d:1-9", i+1))
+	}
+	b.run(b.from, "SET GLOBAL gtid_purged = '+"+strings.Join(old, ",")+"'")
+	b.both("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY)")
+	b.run(b.from, "INSERT INTO wide.a SELECT id FROM shop.item")
+	p, tables := b.whole(1, func(p copy.Progress) bool { return p.Done })
+	if b.equal(tables); len(p.Position.String()) < 100_000 {
+		t.Errorf("the position has %d bytes", len(p.Position.String()))
+	}
+	for _, s := range b.split {
+		b.run(b.dial(s), move.DropStream("s"), move.CreateStream("s", 0, p.Position.String()+",00000000-0000-0000-0001-000000000000:1", ""))
+	}
+	if _, err := b.copy(2, func(copy.Progress) bool { return true }); !errors.Is(err, dump.ErrDiverged) {
+		t.Errorf("a source that lacks a transaction is followed: %v", err)
 	}
 }

@@ -126,7 +126,9 @@ func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Place, tel
 			return fmt.Errorf("compare %s: %w", t, failed)
 		}
 		found.Differences = p.astray(t, found.Differences)
-		p.part = fit(p.part, time.Since(began))
+		if p.part = fit(p.part, time.Since(began)); !t.Seekable() { // a small part takes as long as a large one
+			p.part = mostPart
+		}
 		found.At = r.Upto
 		if err := tell(found); err != nil || r.Upto == nil {
 			return err

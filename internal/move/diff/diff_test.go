@@ -77,7 +77,8 @@ func (aged) ServerVersion() string { return "5.7.44" }
 // compare returns how many rows were compared, in parts of n, and what differs.
 func (w *twins) compare(t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
-	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{aged{w.there}}, Settle: func(context.Context) error { return nil }}
+	settled := false
+	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{aged{w.there}}, Settle: func(context.Context) error { settled = true; return nil }}
 	p.SetPart(n)
 	err := p.Compare(w.t.Context(), t, nil, func(g diff.Progress) error {
 		p.SetPart(n)
@@ -89,6 +90,9 @@ func (w *twins) compare(t *move.Table, n int) (rows int, found []string) {
 	})
 	if err != nil {
 		w.t.Errorf("compare %s: %v", t, err)
+	}
+	if settled && len(found) == 0 {
+		w.t.Errorf("the rows of %s are equal, and their sums are not", t)
 	}
 	return rows, found
 }

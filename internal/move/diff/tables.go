@@ -89,7 +89,7 @@ func charset(name string) string {
 	return name
 }
 
-// readIndexes reads the keys of tables by their names, without those that the server does not use: they can't be named in a statement either.
+// readIndexes reads the keys of tables by their names.
 func readIndexes(ctx context.Context, s Session, in string) (map[string][]move.Index, error) {
 	columns, rows, err := s.QueryAll(ctx, "SELECT * FROM information_schema.statistics"+in+" ORDER BY table_name, index_name, seq_in_index")
 	if err != nil {
@@ -106,16 +106,14 @@ func readIndexes(ctx context.Context, s Session, in string) (map[string][]move.I
 	}
 	out := map[string][]move.Index{}
 	for _, r := range rows {
-		if get(r, "is_visible").String() == "NO" || get(r, "ignored").String() == "YES" {
-			continue
-		}
 		table, name := get(r, "table_name").String(), get(r, "index_name").String()
 		list := out[table]
 		if len(list) == 0 || list[len(list)-1].Name != name {
-			list = append(list, move.Index{Name: name, Unique: get(r, "non_unique").String() == "0"})
+			hidden := get(r, "is_visible").String() == "NO" || get(r, "ignored").String() == "YES"
+			list = append(list, move.Index{Name: name, Unique: get(r, "non_unique").String() == "0", Hidden: hidden})
 		}
 		last := &list[len(list)-1]
-		last.Parts = append(last.Parts, move.Part{Column: get(r, "column_name").String(), Prefix: !get(r, "sub_part").IsNull()})
+		last.Parts = append(last.Parts, move.Part{Column: get(r, "column_name").String(), Prefix: !get(r, "sub_part").IsNull(), Descending: get(r, "collation").String() == "D"})
 		out[table] = list
 	}
 	return out, nil

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -138,7 +139,7 @@ func (j *job) table(ctx context.Context, p *servers.Primary, database string) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := moves.Followable(ctx, conn, database, []string{j.view.table}); err != nil {
+	if err := movable.Followable(ctx, conn, database, []string{j.view.table}); err != nil {
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {

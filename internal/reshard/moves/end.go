@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"unicode/utf8"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/apply"
@@ -32,6 +34,15 @@ func (j *Job) complete() []run.Step {
 			Do:   j.dropOld, Done: j.droppedOld,
 		})
 	}
+	if j.Completing.GetRenameTables() {
+		steps = append(slices.Insert(steps, 1, run.Step{
+			Step: workflow.Step{Name: "look at names", Changes: "nothing: it makes sure that the old side's tables can be renamed", ReadOnly: true, Tries: tries},
+			Do:   j.lookAtNames,
+		}), run.Step{
+			Step: workflow.Step{Name: "rename tables", Changes: "the old side's tables are called " + move.Retired("NAME"), NoReturn: "there is nothing to turn the traffic back to"},
+			Do:   j.renameOld, Done: j.droppedOld,
+		})
+	}
 	return append(steps, run.Step{
 		Step: workflow.Step{Name: "forget", Changes: "nobody knows any more from where to follow", NoReturn: "the old side does not have what was written since"},
 		Do:   j.forgetAll, Done: j.forgotten,
@@ -46,6 +57,44 @@ func (j *Job) dropOld(ctx context.Context, w *run.Work) error {
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) error {
 		return apply.Remove(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
+	})
+}
+
+// longestName is how many characters the name of a table may have.
+const longestName = 64
+
+// lookAtNames refuses to begin what renameOld could not end.
+func (j *Job) lookAtNames(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "has room for the names", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		for _, table := range TableNames(m) {
+			name := move.Retired(table)
+			if utf8.RuneCountInString(name) > longestName {
+				return run.NeverHeals(errcode.New(errcode.RefusedByState, name+" is too long for a table's name: say --keep-data instead"))
+			}
+			there, err := apply.Has(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
+			if err != nil {
+				return err
+			}
+			if there {
+				return Taken(p, name)
+			}
+		}
+		return nil
+	})
+}
+
+// renameOld puts the moved tables aside on the side that serves no more. Where nobody answers they keep their names.
+func (j *Job) renameOld(ctx context.Context, w *run.Work) error {
+	m, _, err := j.Movement(ctx)
+	if m == nil || err != nil {
+		return err
+	}
+	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) error {
+		return apply.Retire(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -297,7 +298,7 @@ func Taken(p *servers.Primary, name string) error {
 
 // mayTake refuses a table that a target has already if it is another one, or has rows.
 func mayTake(ctx context.Context, conn *client.Conn, where string, there, want *move.Table) error {
-	if err := Followable(ctx, conn, there.Database, []string{there.Name}); err != nil {
+	if err := movable.Followable(ctx, conn, there.Database, []string{there.Name}); err != nil {
 		return fmt.Errorf("%s has table %s already: %w", where, want.Name, err)
 	}
 	if !slices.Equal(there.Columns, want.Columns) || !slices.Equal(there.Key(), want.Key()) {

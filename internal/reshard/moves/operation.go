@@ -77,6 +77,9 @@ func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		if err := read(args, j.Completing); err != nil {
 			return run.Operation{}, err
 		}
+		if j.Completing.GetRenameTables() && !j.Completing.GetKeepData() {
+			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "only tables that are kept can be renamed: say keep_data too")
+		}
 		return run.Operation{Steps: j.Front.Extend(name, j.complete()), WayOut: "let it end: the targets serve"}, nil
 	case run.CancelOperation:
 		if stage == Switched {

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -124,7 +125,7 @@ func (j *job) tables(ctx context.Context, p *servers.Primary, database string, d
 	if err != nil {
 		return nil, err
 	}
-	if err := moves.Followable(ctx, conn, database, nil); err != nil {
+	if err := movable.Followable(ctx, conn, database, nil); err != nil {
 		return nil, err
 	}
 	if err := j.unmoved(ctx, p, database); err != nil {
@@ -139,7 +140,7 @@ func (j *job) tables(ctx context.Context, p *servers.Primary, database string, d
 	if err := errors.Join(errs...); err != nil {
 		return nil, run.NeverHeals(fmt.Errorf("%s: %w", p.Path(), err))
 	}
-	if err := moves.Bound(j.AskForAll(ctx, p), database, out, len(j.spec.GetTargetShards()) > 1); err != nil {
+	if err := movable.Bound(j.AskForAll(ctx, p), database, out, len(j.spec.GetTargetShards()) > 1); err != nil {
 		return nil, err
 	}
 	return out, j.counted(ctx, conn, p, database, out, doc)

@@ -103,7 +103,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 			Do:   j.route, Undo: j.unroute,
 		})
 	case moves.Complete, run.CancelOperation:
-		if operation == moves.Complete && !j.Completing.GetKeepData() { // in the first step: another one would stop workflows that an earlier release has begun to complete
+		if operation == moves.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) { // in the first step: another one would stop workflows that an earlier release has begun to complete
 			lead := steps[0].Do
 			steps[0].Do = func(ctx context.Context, w *run.Work) error {
 				if err := j.unused(ctx, w); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -183,7 +184,7 @@ func (j *job) tables(ctx context.Context, p *servers.Primary, database string, f
 	if len(names) == 0 {
 		return nil, nil
 	}
-	if err := moves.Followable(ctx, conn, database, names); err != nil {
+	if err := movable.Followable(ctx, conn, database, names); err != nil {
 		return nil, err
 	}
 	if err := j.used(ctx, p, database, names); err != nil {
@@ -192,7 +193,7 @@ func (j *job) tables(ctx context.Context, p *servers.Primary, database string, f
 	if err := j.numbered(ctx, conn, database, out, from, to); err != nil {
 		return nil, err
 	}
-	return out, moves.Bound(j.AskForAll(ctx, p), database, out, true)
+	return out, movable.Bound(j.AskForAll(ctx, p), database, out, true)
 }
 
 // needed refuses tables that gateways use where they are: those of lookup vindexes, and the homes of reference tables.
@@ -246,7 +247,7 @@ func (j *job) unused(ctx context.Context, w *run.Work) error {
 		if err := j.used(ctx, p, database, moves.TableNames(m)); err != nil {
 			return err
 		}
-		return moves.Bound(j.AskForAll(ctx, p), database, m.GetTables(), false)
+		return movable.Bound(j.AskForAll(ctx, p), database, m.GetTables(), false)
 	})
 }
 

@@ -199,7 +199,7 @@ func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	if complete.KeepRoutingRules != nil {
 		return complete.GetKeepRoutingRules(), false, nil
 	}
-	return complete.GetKeepData(), false, nil
+	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
 }
 
 // lifted can't say that no table was closed meanwhile; running the step again does no harm.

@@ -1,4 +1,4 @@
-package moves_test
+package movable_test
 
 import (
 	"strings"
@@ -6,7 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/reshard/moves"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
@@ -33,7 +33,7 @@ func TestFollowable(t *testing.T) {
 		}
 		try := func(c *client.Conn, want string, tables ...string) {
 			t.Helper()
-			err := moves.Followable(t.Context(), c, "shop", tables)
+			err := movable.Followable(t.Context(), c, "shop", tables)
 			if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%q: %v, want %q", tables, err, want)
 			}

@@ -1,4 +1,7 @@
-package moves
+// Package movable refuses tables whose rows would not arrive as they are, and servers whose logs do not say all about rows. Each refusal says what to do.
+//
+// It only reads, and does not choose which tables are moved.
+package movable
 
 import (
 	"cmp"

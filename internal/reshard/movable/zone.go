@@ -1,4 +1,4 @@
-package moves
+package movable
 
 import (
 	"context"

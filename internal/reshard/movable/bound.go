@@ -1,4 +1,4 @@
-package moves
+package movable
 
 import (
 	"fmt"
@@ -13,7 +13,7 @@ import (
 )
 
 // Bound refuses tables that foreign keys tie to others that are not moved, or whose rows would be on other shards; spread says that there are several. ask must see the tables of all
-// databases, which the account of streams does not: see AskForAll.
+// databases, which the account of streams does not: see moves.AskForAll.
 func Bound(ask func(sql string) ([][]string, error), database string, list []*reshardv1.MovedTable, spread bool) error {
 	in := value.String(database)
 	rows, err := ask("SELECT constraint_name, table_schema, table_name, referenced_table_schema, referenced_table_name, column_name, referenced_column_name FROM information_schema.key_column_usage WHERE (table_schema = " +

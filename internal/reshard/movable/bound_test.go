@@ -1,4 +1,4 @@
-package moves_test
+package movable_test
 
 import (
 	"strings"
@@ -6,7 +6,7 @@ import (
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/reshard/moves"
+	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/test/servers"
 
 	"google.golang.org/protobuf/proto"
@@ -46,7 +46,7 @@ func TestBound(t *testing.T) {
 		}
 		try := func(want string, spread bool, list ...*reshardv1.MovedTable) {
 			t.Helper()
-			if err := moves.Bound(ask, "shop", list, spread); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			if err := movable.Bound(ask, "shop", list, spread); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v: %v, want %q", list, err, want)
 			}
 		}
