@@ -1,15 +1,18 @@
 package reshard
 
 import (
+	"errors"
 	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -69,9 +72,17 @@ func (s *slaughter) stumble(chance *rand.Rand) {
 	victim, after := all[chance.IntN(len(all))], time.Duration(chance.IntN(400))*time.Millisecond
 	release := sync.OnceFunc(s.model.hold()) // it could not tell what has become of a statement; the ledger can
 	defer release()
+	process, err := mysqld.ProcessOf(s.Running()[victim])
+	must(s.t, err)
 	s.Pelorus(args...)
 	<-time.After(after)
-	s.Kill(victim)
+	must(s.t, syscall.Kill(process.Pid, syscall.SIGKILL))
+	s.WaitFor("the end of "+victim, func() error {
+		if process.Alive() {
+			return errors.New("a part of it still runs")
+		}
+		return nil
+	})
 	if strings.HasPrefix(victim, "tablet-") {
 		s.Pelorus("local", "restart", victim, "--dir", s.Dir)
 	}
