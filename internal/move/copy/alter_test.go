@@ -50,11 +50,9 @@ func (b *bed) altering(ctx context.Context, epoch uint64, policy copy.OnDDL, wai
 		},
 	}
 	for i, s := range b.split {
-		conn := b.dial(s)
-		defer conn.Close()
-		cfg.Targets = append(cfg.Targets, copy.Target{Conn: conn, Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, apply.Session()) }})
+		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, apply.Session()) }})
 	}
-	return copy.Run(ctx, cfg)
+	return once(ctx, cfg)
 }
 
 // alike checks that the targets' table item is defined as the source's is.

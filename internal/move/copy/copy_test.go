@@ -170,7 +170,20 @@ func (b *bed) copy(epoch uint64, until func(copy.Progress) bool) (last copy.Prog
 	for i, s := range b.split {
 		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Lanes: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i]})
 	}
-	return last, copy.Run(b.t.Context(), cfg)
+	err = once(b.t.Context(), cfg)
+	return last, err
+}
+
+// once runs a copy, and ends its sessions as an agent does: one that was broken off may have a transaction open, for which the next copy would wait.
+func once(ctx context.Context, cfg copy.Config) error {
+	defer func() {
+		for _, to := range cfg.Targets {
+			for _, c := range append(to.Lanes, to.Conn) {
+				c.Close()
+			}
+		}
+	}()
+	return copy.Run(ctx, cfg)
 }
 
 var errEnough = errors.New("far enough")
@@ -181,9 +194,9 @@ func TestSplit(t *testing.T) {
 		t.Run(family, func(t *testing.T) {
 			b := newBed(t, family)
 			ctx, stop := context.WithCancel(t.Context())
-			defer stop()
 			var wg sync.WaitGroup
 			defer wg.Wait()
+			defer stop()
 			b.write(ctx, &wg)
 			for epoch, part := range []int{2, 5} {
 				killed := false

@@ -39,11 +39,8 @@ func (b *bed) whole(epoch uint64, until func(copy.Progress) bool) (last copy.Pro
 	for _, t := range tables {
 		cfg.Tables = append(cfg.Tables, copy.Table{Table: t})
 	}
-	if err := copy.Run(b.t.Context(), cfg); !errors.Is(err, errEnough) {
+	if err := once(b.t.Context(), cfg); !errors.Is(err, errEnough) {
 		b.t.Fatalf("after %+v: %v", last, err)
-	}
-	for _, c := range append(to.Lanes, to.Conn) {
-		c.Close()
 	}
 	return last, tables
 }
@@ -197,11 +194,11 @@ func TestKeys(t *testing.T) {
 			// The log does not have these rows, so that only their chunk can bring them. They come between the search for its end and its reading.
 			unlogged := b.dial(b.source)
 			b.run(unlogged, "SET sql_log_bin = 0")
-			var once sync.Once
+			var burst sync.Once
 			b.asked = func(query string) {
 				var after int
 				if _, err := fmt.Sscanf(query[max(0, strings.Index(query, "(`id` > ")):], "(`id` > %d) AND", &after); err == nil {
-					once.Do(func() { b.one(unlogged, fmt.Sprintf("INSERT INTO wide.a SELECT %d + id FROM shop.item", after)) })
+					burst.Do(func() { b.one(unlogged, fmt.Sprintf("INSERT INTO wide.a SELECT %d + id FROM shop.item", after)) })
 				}
 			}
 			p, tables := b.whole(1, func(p copy.Progress) bool { return p.Done })
