@@ -42,6 +42,7 @@ const (
 const (
 	maxSeconds = 3600
 	maxRounds  = 1000
+	maxWrites  = 100_000
 	maxThreads = 1024
 	maxRows    = 10_000_000
 )
@@ -140,6 +141,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&what, "what", whatGateway+","+whatRows, "gateway: what it costs; rows: how fast they are moved between shards")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "rows that are moved")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "changes that are caught up with")
+	fs.IntVar(&c.moved.Writes, "moved-writes", 200, "statements per second through the gateway while rows are copied, compared and caught up with; 0 for none")
 	fs.IntVar(&c.moved.Rounds, "moved-rounds", 3, "how often rows are moved")
 	fs.Func("moved-only", "which of it, separated by commas (default all)", func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
 	fs.BoolVar(&quick, "quick", false, "unless other flags say otherwise: point selects as text, 8 and 32 threads, 9 rounds of 1 second")
@@ -216,6 +218,9 @@ func (c *config) validate() error {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
 		}
+	}
+	if c.moved.Writes < 0 || c.moved.Writes > maxWrites {
+		return fmt.Errorf("moved-writes is %d, want 0 to %d", c.moved.Writes, maxWrites)
 	}
 	if c.Flavor == flavorMariaDB {
 		c.Targets = slices.DeleteFunc(c.Targets, func(t string) bool { return t == targetRouter })

@@ -35,7 +35,9 @@ func aims() []aim {
 }
 
 // peers are what is compared with what.
-func peers() map[string]string { return map[string]string{Copy: Dump, Compare: Checksum, Busy: Idle} }
+func peers() map[string]string {
+	return map[string]string{Copy: Dump, Floor: Copy, Compare: Checksum, Busy: Idle}
+}
 
 func (r *Report) of(what string) []float64 {
 	var out []float64
@@ -65,11 +67,11 @@ func median(v []float64) float64 {
 
 // Print writes the table, and what became of the aims.
 func (r *Report) Print(w io.Writer) {
-	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d; binlog and commit flushed to disk\n\n",
-		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn)
+	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d writes/s meanwhile; binlog and commit flushed to disk\n\n",
+		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn, r.Config.Writes)
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "what\tper second\tmin-max\tx peer")
-	for _, what := range []string{Copy, Dump, Compare, Checksum, CatchUp, Idle, Busy, Memory} {
+	for _, what := range []string{Copy, Dump, Floor, Compare, Checksum, CatchUp, Written, Idle, Busy, Memory} {
 		v := r.of(what)
 		if len(v) == 0 {
 			continue

@@ -1,4 +1,4 @@
-// Package rows measures how fast rows are moved between shards, in one run and taking turns with what anybody has: mysqldump piped into mysql for the copy, and CHECKSUM TABLE for the
+// Package rows measures how fast rows are moved between shards, in one run and taking turns with what anybody has: mysqldump piped into mysql and the targets' own LOAD DATA for the copy, and CHECKSUM TABLE for the
 // comparison. It starts its own cluster on loopback, and removes it when it ends.
 //
 // It decides nothing: no test depends on a time that it measures.
@@ -35,6 +35,8 @@ type Config struct {
 	Bin, Flavor, Dir string
 	// Rows is how many rows the table has, of about 200 bytes as sysbench makes them; Changes is the backlog that is caught up with.
 	Rows, Changes, Rounds int
+	// Writes is how many statements in a second an application sends through the gateway meanwhile; 0 for none.
+	Writes int
 	// Only names what is measured, by the constants below; all if empty.
 	Only []string
 }
@@ -52,11 +54,14 @@ type Sample struct {
 const (
 	Copy     = "copy"
 	Dump     = "mysqldump | mysql"
+	Floor    = "LOAD DATA, the targets alone"
 	Compare  = "verify"
 	Checksum = "CHECKSUM TABLE"
 	CatchUp  = "catch up"
 	Idle     = "point selects, idle"
 	Busy     = "point selects while rows are copied"
+	// Written is what the application got through during a measurement.
+	Written = "writes meanwhile"
 	// Memory is the most that the agent of the source had, in MB.
 	Memory = "agent's memory, MB"
 )
@@ -77,7 +82,8 @@ type bed struct {
 	control string
 	creds   credentials.Credentials
 	source  devcluster.Process
-	target  devcluster.Process
+	targets [2]devcluster.Process
+	gateway devcluster.Process
 	agent   devcluster.Process
 	samples []Sample
 	w       io.Writer
@@ -130,7 +136,8 @@ keyspaces:
 - {name: shop, shards: ["-"], replicas: 0, durability: none, vschema: vschema.json}
 `
 	vschemaJSON = `{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
-	tableSQL    = "CREATE TABLE sbtest1 (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, k INT NOT NULL DEFAULT 0, c CHAR(120) NOT NULL DEFAULT '', pad CHAR(60) NOT NULL DEFAULT '', KEY k_1 (k))"
+	tableSQL    = "CREATE TABLE sbtest1 (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, k INT NOT NULL DEFAULT 0, c CHAR(120) NOT NULL DEFAULT '', pad CHAR(60) NOT NULL DEFAULT '', " + indexSQL + ")"
+	indexSQL    = "KEY k_1 (k)"
 )
 
 func (b *bed) start(ctx context.Context) error {
@@ -180,7 +187,11 @@ func (b *bed) find(ctx context.Context) (err error) {
 		case p.Role == devcluster.RoleMysqld && p.Shard == "-":
 			b.source = p
 		case p.Role == devcluster.RoleMysqld && p.Shard == "-80":
-			b.target = p
+			b.targets[0] = p
+		case p.Role == devcluster.RoleMysqld && p.Shard == "80-":
+			b.targets[1] = p
+		case p.Role == devcluster.RoleGateway:
+			b.gateway = p
 		case p.Role == devcluster.RoleTablet && p.Shard == "-":
 			b.agent = p
 		}
@@ -191,8 +202,12 @@ func (b *bed) find(ctx context.Context) (err error) {
 
 // db opens a pool of connections to a server.
 func (b *bed) db(p devcluster.Process) (*sql.DB, error) {
+	return open(p, b.creds.DBA.User, b.creds.DBA.Password)
+}
+
+func open(p devcluster.Process, user, password string) (*sql.DB, error) {
 	c := mysql.NewConfig()
-	c.User, c.Passwd, c.Net, c.DBName = b.creds.DBA.User, b.creds.DBA.Password, "tcp", "shop"
+	c.User, c.Passwd, c.Net, c.DBName = user, password, "tcp", "shop"
 	c.Addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(p.Port))
 	c.InterpolateParams = true
 	connector, err := mysql.NewConnector(c)
@@ -248,7 +263,7 @@ func (b *bed) round(ctx context.Context, round int) error {
 			return err
 		}
 	}
-	if err := b.copy(ctx, round, name); err != nil {
+	if err := b.writing(ctx, round, Copy, func() error { return b.copy(ctx, round, name) }); err != nil {
 		return err
 	}
 	if round%2 == 0 {
@@ -259,7 +274,7 @@ func (b *bed) round(ctx context.Context, round int) error {
 	for _, s := range []struct {
 		what string
 		do   func(context.Context, int, string) error
-	}{{Compare, b.compare}, {Checksum, b.checksum}, {CatchUp, b.catchUp}} {
+	}{{Compare, b.compare}, {Checksum, b.checksum}, {CatchUp, b.catchUp}, {Floor, b.floor}} {
 		if !b.wants(s.what) {
 			continue
 		}
@@ -304,7 +319,7 @@ func (b *bed) memory(round int) error {
 
 // dump copies the same rows as people do without a tool for it, to one server.
 func (b *bed) dump(ctx context.Context, round int) error {
-	db, err := b.db(b.target)
+	db, err := b.db(b.targets[0])
 	if err != nil {
 		return err
 	}
@@ -317,7 +332,7 @@ func (b *bed) dump(ctx context.Context, round int) error {
 	began := time.Now()
 	login := []string{"--protocol=tcp", "--host=127.0.0.1", "--user=" + b.creds.DBA.User}
 	from := exec.CommandContext(ctx, "mysqldump", append(login, "--port="+strconv.Itoa(b.source.Port), "--single-transaction", "--quick", "--no-tablespaces", "shop", "sbtest1")...)
-	to := exec.CommandContext(ctx, "mysql", append(login, "--port="+strconv.Itoa(b.target.Port), "peer")...)
+	to := exec.CommandContext(ctx, "mysql", append(login, "--port="+strconv.Itoa(b.targets[0].Port), "peer")...)
 	var said bytes.Buffer
 	from.Stderr, to.Stderr = &said, &said
 	from.Env = append(os.Environ(), "MYSQL_PWD="+b.creds.DBA.Password)
@@ -338,12 +353,14 @@ func (b *bed) dump(ctx context.Context, round int) error {
 }
 
 func (b *bed) compare(ctx context.Context, round int, name string) error {
-	began := time.Now()
-	if _, err := b.pelorus(ctx, "reshard", "verify", name, "--wait"); err != nil {
-		return err
-	}
-	b.note(round, Compare, b.Rows, time.Since(began))
-	return nil
+	return b.writing(ctx, round, Compare, func() error {
+		began := time.Now()
+		if _, err := b.pelorus(ctx, "reshard", "verify", name, "--wait"); err != nil {
+			return err
+		}
+		b.note(round, Compare, b.Rows, time.Since(began))
+		return nil
+	})
 }
 
 // checksum lets the source's server alone compute what it can say of a table by itself.
@@ -393,28 +410,41 @@ func (b *bed) catchUp(ctx context.Context, round int, name string) error {
 		return fmt.Errorf("write the backlog: %w", err)
 	default:
 	}
-	// The last change is looked for on the target that has its row.
+	// The last change is looked for on the targets.
 	mark := time.Now().UnixNano() % 1_000_000_000
-	if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND 64", mark); err != nil {
+	if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND ?", mark, marked); err != nil {
 		return err
 	}
-	target, err := b.db(b.target)
-	if err != nil {
-		return err
-	}
-	defer target.Close()
+	return b.writing(ctx, round, CatchUp, func() error { return b.resume(ctx, round, name, mark) })
+}
+
+// resume lets the streams go on, and waits until both targets have the mark.
+func (b *bed) resume(ctx context.Context, round int, name string, mark int64) error {
 	began := time.Now()
 	if _, err := b.pelorus(ctx, "reshard", "resume", name, "--wait"); err != nil {
 		return err
 	}
-	for tick := time.NewTicker(pollStep); ; {
-		var n int
-		if err := target.QueryRowContext(ctx, "SELECT COUNT(*) FROM sbtest1 WHERE id BETWEEN 1 AND 64 AND k = ?", mark).Scan(&n); err != nil {
+	for _, t := range b.targets {
+		if err := b.await(ctx, t, mark); err != nil {
 			return err
 		}
-		if n > 0 {
-			tick.Stop()
-			break
+	}
+	b.note(round, CatchUp, b.Changes, time.Since(began))
+	return nil
+}
+
+func (b *bed) await(ctx context.Context, server devcluster.Process, mark int64) error {
+	target, err := b.db(server)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	tick := time.NewTicker(pollStep)
+	defer tick.Stop()
+	for {
+		var n int
+		if err := target.QueryRowContext(ctx, "SELECT COUNT(*) FROM sbtest1 WHERE id BETWEEN 1 AND ? AND k = ?", marked, mark).Scan(&n); err != nil || n > 0 {
+			return err
 		}
 		select {
 		case <-tick.C:
@@ -422,8 +452,6 @@ func (b *bed) catchUp(ctx context.Context, round int, name string) error {
 			return ctx.Err()
 		}
 	}
-	b.note(round, CatchUp, b.Changes, time.Since(began))
-	return nil
 }
 
 // selects measures what the source's server does for others while its rows are copied, and while they are not.
