@@ -221,7 +221,7 @@ func (o *onDDL) Set(word string) error {
 }
 
 // copyLook is the pause between two looks at a copy.
-const copyLook = 500 * time.Millisecond
+const copyLook = 250 * time.Millisecond
 
 // awaitCopy shows how far the copy is until all rows are there.
 func (a *commands) awaitCopy(cmd *cobra.Command, id string) error {

@@ -4,13 +4,19 @@
 // It knows no server and no clock.
 package pace
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	// Share is how much of its speed the other work is to keep.
 	Share = 0.85
-	// probeEvery is how long a copy works at most between two rests, and probe how long such a rest is when nothing else wants one.
-	probeEvery, probe = 5 * time.Second, 100 * time.Millisecond
+	// probeEvery is how long a copy works at most between two rests, steadyEvery that while the other work is no more than it was in the last ones, and probe how long such a rest is when nothing
+	// else wants one.
+	probeEvery, steadyEvery, probe = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
+	// chance is by how many standard deviations the statements that are counted in a rest may differ from their mean by chance alone. For requests that come independently one is the root of the count.
+	chance = 2
 	// least and most bound a rest.
 	least, most = 100 * time.Millisecond, 3 * time.Second
 	// mostRest is how much of its time the copy rests at most, so that it ends at all.
@@ -36,6 +42,9 @@ func (r *rate) perSecond() float64 {
 	return r.statements / r.seconds
 }
 
+// doubt is by how many statements in a second the rate may be wrong.
+func (r *rate) doubt() float64 { return chance * math.Sqrt(r.statements) / r.seconds }
+
 // Governor decides about rests. The zero value is ready.
 type Governor struct {
 	// busy is the speed of other work while the copy works, calm while it rests.
@@ -52,7 +61,9 @@ func (g *Governor) Worked(took time.Duration, statements uint64) time.Duration {
 	switch {
 	case rest >= least:
 		return min(rest, most)
-	case g.since >= probeEvery, g.calm.seconds == 0: // before it takes anything from others it must know what they have
+	case g.calm.seconds == 0: // before it takes anything from others it must know what they have
+		return probe
+	case g.since >= steadyEvery, g.since >= probeEvery && g.busy.perSecond() > max(quiet, g.calm.perSecond()+g.calm.doubt()):
 		return probe
 	}
 	return 0
@@ -61,7 +72,7 @@ func (g *Governor) Worked(took time.Duration, statements uint64) time.Duration {
 // perWork is how long to rest for each second of work.
 func (g *Governor) perWork() float64 {
 	calm, busy := g.calm.perSecond(), g.busy.perSecond()
-	if calm < quiet || busy >= Share*calm {
+	if calm < quiet || busy >= min(Share*calm, calm-g.calm.doubt()) {
 		return 0
 	}
 	// The other work runs at busy for a part of the time and at calm for the rest.

@@ -2,6 +2,7 @@ package pace
 
 import (
 	"math"
+	"math/rand/v2"
 	"testing"
 	"time"
 )
@@ -60,5 +61,31 @@ func TestGovernorNotices(t *testing.T) {
 	}
 	if rest < work {
 		t.Errorf("the copy rested %s and worked %s beside a load that it kept from nine tenths of its speed", rest, work)
+	}
+}
+
+// TestGovernorChance: requests that come at their own pace, whatever the copy does, do not slow it down, although a short rest counts more of them at times.
+func TestGovernorChance(t *testing.T) {
+	const part, perSecond = 300 * time.Millisecond, 200
+	rnd := rand.New(rand.NewPCG(1, 2))
+	come := func(d time.Duration) (n uint64) {
+		for at := rnd.ExpFloat64(); at < perSecond*d.Seconds(); at += rnd.ExpFloat64() {
+			n++
+		}
+		return n
+	}
+	var work, rest time.Duration
+	for range 200 {
+		var g Governor
+		for range 50 {
+			work += part
+			if d := g.Worked(part, come(part)); d > 0 {
+				rest += d
+				g.Rested(d, come(d))
+			}
+		}
+	}
+	if rest > work/50 {
+		t.Errorf("copies rested %s and worked %s", rest, work)
 	}
 }
