@@ -18,6 +18,8 @@ type Row struct {
 	text string
 	key  Place
 	home Place
+	// edit is how it came of the row that stood in its place, if that is one.
+	edit edit
 }
 
 // ErrUnlike says that a replication stream does not have a table's rows as they are to be written.
@@ -35,8 +37,8 @@ func (r Row) Text() string { return r.text }
 // Written are the places of the columns that are written: all but the generated ones.
 func (t *Table) Written() []int { return t.written }
 
-// row builds a row: literal appends that of a column, by its place in the table.
-func (t *Table) row(buf []byte, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
+// row builds a row: literal appends that of a column, by its place in the table. edited are the columns of its edit.
+func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
 	var spans [8][2]int
 	bounds := spans[:0]
 	if len(t.key)+len(t.home) > len(spans) {
@@ -52,6 +54,9 @@ func (t *Table) row(buf []byte, literal func(dst []byte, n, at int) ([]byte, err
 		var err error
 		if buf, err = literal(buf, n, at); err != nil {
 			return Row{}, buf, err
+		}
+		if edited&(1<<at) != 0 {
+			bounds = append(bounds, [2]int{begin, len(buf)})
 		}
 		for k, key := range t.key {
 			if key == at {
@@ -69,18 +74,24 @@ func (t *Table) row(buf []byte, literal func(dst []byte, n, at int) ([]byte, err
 	for k, b := range bounds {
 		places[k] = text[b[0]:b[1]]
 	}
-	return Row{text: text, key: places[:len(t.key):len(t.key)], home: places[len(t.key):]}, buf, nil
+	told := len(t.key) + len(t.home)
+	return Row{text: text, key: places[:len(t.key):len(t.key)], home: places[len(t.key):told:told], edit: edit{edited, places[told:]}}, buf, nil
 }
 
 // RowOf returns a row of a replication stream as it is written. The stream must say all about its columns, see event.Table.Defined, which must be those of the table.
 func (t *Table) RowOf(r *event.Row) (Row, error) {
+	out, _, err := t.rowOf(make([]byte, 0, rowBytes), r, 0)
+	return out, err
+}
+
+func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, error) {
 	if r == nil {
-		return Row{}, nil
+		return Row{}, buf, nil
 	}
 	if r.Len() != len(t.Columns) {
-		return Row{}, t.unlike(r)
+		return Row{}, buf, t.unlike(r)
 	}
-	out, _, err := t.row(make([]byte, 0, rowBytes), func(dst []byte, _, at int) ([]byte, error) {
+	return t.row(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
 		if !r.Has(at) {
 			return dst, fmt.Errorf("%w: it lacks column %s of %s: binlog_row_image must be FULL", ErrUnlike, t.Columns[at].Name, t)
 		}
@@ -90,11 +101,10 @@ func (t *Table) RowOf(r *event.Row) (Row, error) {
 		}
 		return dst, nil
 	})
-	return out, err
 }
 
-// PlaceOfRow returns of a row of a replication stream only what says which it was, and whose: all that Batch.Change needs of one that is gone.
-func (t *Table) PlaceOfRow(r *event.Row) (Row, error) {
+// placeOfRow returns of a row of a replication stream only what says which it was, and whose: all that Batch.Change needs of one that is gone.
+func (t *Table) placeOfRow(r *event.Row) (Row, error) {
 	if r == nil {
 		return Row{}, nil
 	}
@@ -168,6 +178,14 @@ func (b *Batch) state(at Place) *state {
 
 // Change adds a change: before is none for a row that is new, after for one that is gone.
 func (b *Batch) Change(before, after Row) {
+	if after.edit.columns != 0 {
+		s := b.state(after.key)
+		if (s.stood || s.fresh) && s.now.edit.columns != after.edit.columns { // the target lacks more than this edit
+			after = after.Whole()
+		}
+		s.stood, s.now = true, after
+		return
+	}
 	if !before.None() {
 		s := b.state(before.key)
 		if !s.stood {
@@ -227,9 +245,10 @@ func (b *Batch) Filled() int { return len(b.filled) }
 // their unique keys: rows that have changed too. Each is at most about so many bytes long.
 //
 // In a Shared table a change concerns a row only as long as it is still the source's, and takes no other row's place. With the statements for it come their claims: if fewer rows
-// are written than those have, others stood in the way.
+// are written than those have, others stood in the way. The UPDATEs for edits have claims too.
 func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
-	var gone, there []string
+	var gone []string
+	var now []*Row
 	var changed, fresh []Row
 	names := b.table.quotedKey()
 	shared := b.table.home != nil
@@ -248,16 +267,18 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 		case shared:
 			changed = append(changed, s.now)
 		default:
-			there = append(there, s.now.text)
+			now = append(now, &s.now)
 		}
 	}
+	now, edited := edits(now)
+	there := texts(now)
 	if !b.table.filed { // see File
 		there = append(there, b.filled...)
 	}
 	return func(yield func(string, *Claim) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
 		_ = pack("DELETE FROM "+b.table.String()+" WHERE ", gone, " OR ", most, plain) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
-			b.table.claims(fresh, true, most, yield) && b.table.claims(changed, false, most, yield)
+			b.table.updates(edited, most, yield) && b.table.claims(fresh, true, most, yield) && b.table.claims(changed, false, most, yield)
 	}
 }
 

@@ -11,7 +11,10 @@ import (
 // Sum counts the rows of a range and adds up the digests of what is in them, in any order: one row of both, as decimal numbers. Digests of parts add
 // up too, by exclusive or, so that tables which are cut differently can be compared. Without a key the same row may be there twice, so they are
 // added up as numbers. All servers come to the same result; bytes says that this one has flavor.BitwiseBytes, which spares it a third of the work.
-func (t *Table) Sum(r Range, bytes bool) string {
+func (t *Table) Sum(r Range, bytes bool) string { return t.sum(r, bytes, "") }
+
+// sum is Sum with more columns.
+func (t *Table) sum(r Range, bytes bool, more string) string {
 	total := "BIT_XOR(" + t.digest() + ")"
 	switch {
 	case !t.Walkable():
@@ -19,7 +22,7 @@ func (t *Table) Sum(r Range, bytes bool) string {
 	case bytes:
 		total = leading("HEX(BIT_XOR(UNHEX(" + t.hash() + ")))")
 	}
-	return "SELECT COUNT(*), COALESCE(" + total + ", 0)" + t.from() + t.where(r)
+	return "SELECT COUNT(*), COALESCE(" + total + ", 0)" + more + t.from() + t.where(r)
 }
 
 // Rows reads, of each row of a range, what PlaceOf takes, and the digest.

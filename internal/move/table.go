@@ -19,7 +19,7 @@ import (
 // Session are the statements that prepare a session for those of this package: values come as they are stored, in their own character sets, and
 // times in UTC, also dates that no calendar has.
 func Session() []string {
-	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', group_concat_max_len = 1024"}
+	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', group_concat_max_len = " + itoa(listBytes)}
 }
 
 // Column is a column as information_schema.COLUMNS describes it.
@@ -74,6 +74,8 @@ type Table struct {
 	uniques int
 	// mixed says that some columns of the key descend, and others do not.
 	mixed bool
+	// canEdit and mustEdit are what editable says.
+	canEdit, mustEdit uint64
 }
 
 // NewTable finds the key by which the rows of a table are told apart: the primary key, or the unique key with the fewest columns of which none can be
@@ -102,6 +104,7 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 		t.index, t.key = x.Name, key
 		t.mixed = slices.ContainsFunc(x.Parts, func(p Part) bool { return p.Descending != x.Parts[0].Descending })
 	}
+	t.canEdit, t.mustEdit = t.editable()
 	return t, nil
 }
 
@@ -132,6 +135,9 @@ func (t *Table) Copyable() bool {
 func (t *Table) Seekable() bool {
 	return t.Walkable() && !t.mixed && !slices.Contains([]string{"enum", "set"}, t.Columns[t.key[0]].base())
 }
+
+// counted says that the key is one whole number.
+func (t *Table) counted() bool { return len(t.key) == 1 && t.Columns[t.key[0]].integer() }
 
 // Bulky says that a value may have more than 64 KB.
 func (t *Table) Bulky() bool {
@@ -234,6 +240,9 @@ func (c *Column) base() string {
 	}
 	return t
 }
+
+// integer says that the values are whole numbers, and not years.
+func (c *Column) integer() bool { return c.class() == number && strings.HasSuffix(c.base(), "int") }
 
 func (c *Column) class() class {
 	if c.kind != unset {

@@ -2,6 +2,8 @@ package move
 
 import (
 	"bytes"
+	"math"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
@@ -83,11 +85,11 @@ func (t *Table) read() string {
 
 // RowOfText makes a row of what Read has read.
 func (t *Table) RowOfText(values [][]byte) Row {
-	out, _, _ := t.row(make([]byte, 0, rowBytes), func(dst []byte, n, at int) ([]byte, error) { return t.Columns[at].appendLiteral(dst, values[n]), nil })
+	out, _, _ := t.row(make([]byte, 0, rowBytes), 0, func(dst []byte, n, at int) ([]byte, error) { return t.Columns[at].appendLiteral(dst, values[n]), nil })
 	return out
 }
 
-// Reader makes rows of what Read has read, one after the other.
+// Reader makes rows of what Read has read, or of a replication stream, one after the other.
 type Reader struct {
 	table *Table
 	buf   []byte
@@ -102,7 +104,7 @@ func (r *Reader) Row(values [][]byte) (out Row) {
 		out, r.buf = r.table.line(r.buf, values)
 		return out
 	}
-	out, r.buf, _ = r.table.row(r.buf, func(dst []byte, n, at int) ([]byte, error) {
+	out, r.buf, _ = r.table.row(r.buf, 0, func(dst []byte, n, at int) ([]byte, error) {
 		return r.table.Columns[at].appendLiteral(dst, values[n]), nil
 	})
 	return out
@@ -139,6 +141,30 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 // Next reads the place of the last of the next rows behind a place, of which there are n; no row if there are fewer.
 func (t *Table) Next(after Place, n int) string {
 	return "SELECT " + t.keySelect() + t.from() + t.where(Range{After: after}) + t.order() + " LIMIT 1 OFFSET " + itoa(n-1)
+}
+
+// Width is how many keys fit into a range; false if the key is not one whole number, or the range is open.
+func (t *Table) Width(r Range) (uint64, bool) {
+	after, ok := t.number(r.After)
+	upto, too := t.number(r.Upto)
+	return uint64(upto) - uint64(after), ok && too && after < upto
+}
+
+// Ahead is the end of the range behind a place into which so many keys fit; false where Width could not tell.
+func (t *Table) Ahead(after Place, width int) (Place, bool) {
+	n, ok := t.number(after)
+	if !ok || n > math.MaxInt64-int64(width) {
+		return nil, false
+	}
+	return Place{strconv.FormatInt(n+int64(width), 10)}, true
+}
+
+func (t *Table) number(p Place) (int64, bool) {
+	if p == nil || !t.counted() {
+		return 0, false
+	}
+	n, err := strconv.ParseInt(p[0], 10, 64)
+	return n, err == nil
 }
 
 func (t *Table) from() string {

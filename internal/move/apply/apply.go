@@ -32,6 +32,8 @@ const (
 	tries, errDeadlock, errDuplicate = 10, 1213, 1062
 	// errNoTable and errNoDatabase are the servers' answers if what is to be emptied is not there.
 	errNoTable, errNoDatabase = 1146, 1049
+	// errCheck and errCheckMariaDB are theirs for a row that violates a CHECK constraint.
+	errCheck, errCheckMariaDB = 3819, 4025
 )
 
 // ErrSuperseded says that the stream belongs to somebody else by now, or is no more.
@@ -309,14 +311,12 @@ func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.
 	var doubts []move.Doubt
 	for _, b := range batches {
 		for s, claim := range b.Statements(statementBytes) {
-			ok, err := conn.Exec(ctx, s)
-			if err == nil && claim != nil && ok.Affected < uint64(claim.Rows()) {
-				if claim, err = contest(ctx, conn, claim); err == nil && !w.Unnoted {
-					doubts = append(doubts, claim.Doubts()...)
-				}
-			}
+			lost, err := put(ctx, conn, s, claim)
 			if err != nil {
 				return err
+			}
+			if lost != nil && !w.Unnoted {
+				doubts = append(doubts, lost.Doubts()...)
 			}
 		}
 		if s, rows, ok := b.File(); ok {
@@ -338,6 +338,33 @@ func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.
 		_, err = conn.Exec(ctx, "COMMIT")
 	}
 	return err
+}
+
+// put runs a statement of a batch and sees to its claim, if it has one. It returns the rows that stay in doubt, which only Shared tables have.
+func put(ctx context.Context, conn *client.Conn, statement string, claim *move.Claim) (lost *move.Claim, err error) {
+	ok, err := conn.Exec(ctx, statement)
+	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) || err != nil && !unchecked(err) {
+		return nil, err
+	}
+	whole, edits := claim.Instead(statementBytes)
+	switch {
+	case !edits && err != nil:
+		return nil, err
+	case !edits:
+		return contest(ctx, conn, claim)
+	}
+	for _, s := range whole {
+		if _, err := conn.Exec(ctx, s); err != nil {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+// unchecked says that a statement, and no more, was undone for a CHECK constraint: an edit does not fit a row that somebody has changed on the target.
+func unchecked(err error) bool {
+	answer, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && (answer.Errno == errCheck || answer.Errno == errCheckMariaDB)
 }
 
 // contest does with the rows of a claim that were not written what is right mostly, and returns which those are.

@@ -106,8 +106,8 @@ func (w *Writer) early(ctx context.Context, conn *client.Conn, s Run, earlier []
 			others[i] = e.Batches[table]
 		}
 		free, bound := b.Apart(others)
-		for sql := range free.Statements(statementBytes) {
-			if _, err := conn.Exec(ctx, sql); err != nil {
+		for sql, claim := range free.Statements(statementBytes) {
+			if _, err := put(ctx, conn, sql, claim); err != nil { // no row of a Shared table is free
 				return nil, err
 			}
 		}

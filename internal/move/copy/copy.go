@@ -142,6 +142,8 @@ type copier struct {
 	alterations []Alterations
 	// partRows is how many rows the next part is to have.
 	partRows int
+	// gathered is when the next changes are taken at the earliest.
+	gathered time.Time
 }
 
 // Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrAgain, ErrNowhere, or the servers' own.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/feed"
@@ -49,11 +50,25 @@ func (c *copier) finish(ctx context.Context) error {
 	return c.send(ctx, c.batches(), next)
 }
 
+// gather is how long after a few changes the next ones are taken at the earliest. Each load costs every target a durable commit, also one that gets none of its rows: one for each
+// of 200 small transactions in a second took a fifth of two processors.
+const gather = 20 * time.Millisecond
+
 // follow writes the changes that are there.
 func (c *copier) follow(ctx context.Context) error {
+	if rest := time.Until(c.gathered); rest > 0 {
+		select {
+		case <-time.After(rest):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 	txns, err := c.feed.Next(ctx)
 	if err != nil || len(txns) == 0 {
 		return err
+	}
+	if few(txns) {
+		c.gathered = time.Now().Add(gather)
 	}
 	l := c.newLoad()
 	for _, run := range c.runs(txns) {
@@ -66,6 +81,15 @@ func (c *copier) follow(ctx context.Context) error {
 		}
 	}
 	return c.hand(ctx, l)
+}
+
+// few says that transactions are no backlog: they are whole, and would not fill the memory if many times as much came.
+func few(txns []feed.Txn[[]Change]) bool {
+	size := 0
+	for i := range txns {
+		size += txns[i].Size
+	}
+	return size < ahead/16 && !txns[len(txns)-1].More
 }
 
 // leastRun is from how many changes on they are worth a session of their own: at 20 µs each they take ten times as long as the commit that this costs.
@@ -125,13 +149,17 @@ func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch) err
 			if txn.ID.In(c.have[i]) { // it was further than others when this run began
 				continue
 			}
-			for _, change := range txn.Rows {
+			for k := range txn.Rows {
+				change := &txn.Rows[k]
 				var before, after move.Row
 				if change.From == i || change.From == everywhere {
 					before = change.Before
 				}
 				if change.To == i || change.To == everywhere {
 					after = change.After
+				}
+				if !c.now.Copied { // the target may not have the row yet, or have it from a later time
+					after = after.Whole()
 				}
 				batches[i][change.Table].Change(before, after)
 			}

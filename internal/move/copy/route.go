@@ -29,8 +29,8 @@ type Change struct {
 	From, To      int
 }
 
-// changeBytes is what a change takes in memory besides the text of its row: about 200 where it is kept, and 200 in a batch.
-const changeBytes = 400
+// changeBytes is what a change takes in memory besides the text of its row: about 270 where it is kept, and 230 in a batch.
+const changeBytes = 500
 
 // size is about how much memory the change takes until it is written, in bytes.
 func (c *Change) size() int { return changeBytes + len(c.After.Text()) }
@@ -44,15 +44,23 @@ var ErrNowhere = errors.New("the row belongs to no target")
 // Router says which rows go where. Keep is for one goroutine at a time.
 type Router struct {
 	tables []Table
+	// readers are those of the tables.
+	readers []*move.Reader
 	// ranges are those of the targets. Rows outside of all are an error, unless the source has more shards than this one.
 	ranges []vindex.KeyRange
 	known  map[*event.Table]int
 	buffer [64]byte
+	// changes is room for those of one event, so that what is kept grows once.
+	changes []Change
 }
 
 // NewRouter makes a router for targets of these key ranges.
 func NewRouter(tables []Table, ranges []vindex.KeyRange) *Router {
-	return &Router{tables: tables, ranges: ranges, known: map[*event.Table]int{}}
+	r := &Router{tables: tables, ranges: ranges, known: map[*event.Table]int{}}
+	for _, t := range tables {
+		r.readers = append(r.readers, t.NewReader())
+	}
+	return r
 }
 
 // Keep is for feed.Config: it keeps the changes of the router's tables.
@@ -61,18 +69,27 @@ func (r *Router) Keep(kept []Change, rows *event.Rows) (all []Change, size int, 
 	if err != nil || at < 0 {
 		return kept, 0, err
 	}
-	t := r.tables[at]
+	t, changes := r.tables[at], r.changes[:0]
+	defer func() { clear(changes); r.changes = changes }()
 	for rows.Next() {
-		c := Change{Table: at, From: nowhere, To: nowhere}
-		if c.Before, c.From, err = r.row(t, rows.Before(), t.PlaceOfRow); err != nil {
+		c, before, after := Change{Table: at}, rows.Before(), rows.After()
+		if c.Before, c.After, err = r.readers[at].Changed(before, after); err != nil {
 			return nil, 0, err
 		}
-		if c.After, c.To, err = r.row(t, rows.After(), t.RowOf); err != nil {
+		if c.To, err = r.place(t, after); err != nil {
 			return nil, 0, err
 		}
-		kept, size = append(kept, c), size+c.size()
+		if c.From = c.To; before == nil || after == nil || t.Place != nil && !t.Place.Alike(before, after) {
+			if c.From, err = r.place(t, before); err != nil {
+				return nil, 0, err
+			}
+		}
+		if c.From != c.To || t.Into != "" { // under another name it may have triggers, which count on whole rows
+			c.After = c.After.Whole()
+		}
+		changes, size = append(changes, c), size+c.size()
 	}
-	return kept, size, rows.Err()
+	return append(kept, changes...), size, rows.Err()
 }
 
 // find returns the number of a table, or -1. It tells the stream about the columns what only their definitions say, so that keys have the same literals as in what is read.
@@ -98,20 +115,19 @@ func (r *Router) find(t *event.Table) (int, error) {
 	return at, nil
 }
 
-func (r *Router) row(t Table, row *event.Row, of func(*event.Row) (move.Row, error)) (move.Row, int, error) {
+// place is the target of a row, which may be nil.
+func (r *Router) place(t Table, row *event.Row) (int, error) {
 	if row == nil {
-		return move.Row{}, nowhere, nil
+		return nowhere, nil
 	}
-	out, err := of(row)
-	if err != nil || t.Place == nil {
-		return out, everywhere, err
+	if t.Place == nil {
+		return everywhere, nil
 	}
 	id, ok, err := t.Place.IDOf(row, r.buffer[:])
 	if err != nil {
-		return move.Row{}, nowhere, err
+		return nowhere, err
 	}
-	to, err := r.target(t, id, ok)
-	return out, to, err
+	return r.target(t, id, ok)
 }
 
 // target is the place of the target whose range has an id.

@@ -6,29 +6,22 @@
 package diff
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
-	"math/big"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-
-	"golang.org/x/sync/errgroup"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 const (
-	// partTime is how long a server should work on one part: a statement that reads for long keeps old versions of rows.
-	partTime = 300 * time.Millisecond
-	// firstPart, leastPart and mostPart are numbers of rows.
-	firstPart, leastPart, mostPart = 2000, 100, 200_000
+	// sumTries is how often the sums of a part are read before its rows are, which takes ten times as long.
+	sumTries = 3
 	// mostRead is how many rows of a part are compared one by one.
 	mostRead = 3 * mostPart
 	// lookEvery is the pause between two looks at rows that differ: what only one of the servers shows yet is soon there on both.
@@ -43,6 +36,7 @@ var ErrCopy = errors.New("the copy can't be read")
 // Session is a connection to one server, prepared by move.Session.
 type Session interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
+	Query(ctx context.Context, sql string) (*client.Rows, error)
 	ServerVersion() string
 }
 
@@ -69,7 +63,7 @@ type Difference struct {
 
 // Progress is what is known after a part.
 type Progress struct {
-	// At is the last row that was compared; nil at the end of the table.
+	// At is up to where rows were compared; nil at the end of the table.
 	At move.Place
 	// Rows were compared in the part, of which Restless changed all the time.
 	Rows, Restless uint64
@@ -79,18 +73,17 @@ type Progress struct {
 // Pair are two sides, each of one server or of several that have different rows. It is for one goroutine at a time.
 type Pair struct {
 	Source, Copy []Session
-	// Ahead are further sessions on the source's servers, by which the next part is found while one is compared; nil is to find it afterwards.
-	Ahead []Session
 	// There is the table on the side of the copy; nil if it has the same name in a database of the same name.
 	There func(*move.Table) *move.Table
 	// Settle waits until the copy has all that the source had when it was called.
 	Settle func(ctx context.Context) error
-	// Strays finds the rows of a part that are on the wrong one of the copy's servers, by the sessions in Copy; nil if any of them may have any row.
-	Strays func(ctx context.Context, r move.Range) ([]move.Place, error)
-	// strays are those of the part that was looked at last.
+	// Place says where the rows of the copy's table belong, and Ranges which of them each of its servers is to have; nil if any of them may have any row.
+	Place  *move.Placement
+	Ranges []vindex.KeyRange
+	// strays are the rows of the part that was looked at last which are on the wrong server.
 	strays []move.Place
-	// part is how many rows a part has.
-	part int
+	// size is that of the next part, also of the next table.
+	size size
 }
 
 func (p *Pair) there(t *move.Table) *move.Table {
@@ -100,78 +93,20 @@ func (p *Pair) there(t *move.Table) *move.Table {
 	return p.There(t)
 }
 
-// Compare compares a table, from behind a place on, and tells of each part. It ends with the table, with the first error, or with that of tell.
-func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Place, tell func(Progress) error) error {
-	p.part = cmp.Or(p.part, firstPart)
-	upto, err := p.next(ctx, p.Source, t, after, p.part)
-	for {
-		if err != nil {
-			return fmt.Errorf("find the next part of %s: %w", t, err)
-		}
-		r := move.Range{After: after, Upto: upto}
-		ahead := make(chan func() (move.Place, error), 1)
-		if upto != nil && p.Ahead != nil {
-			part := p.part
-			go func() {
-				next, err := p.next(ctx, p.Ahead, t, upto, part)
-				ahead <- func() (move.Place, error) { return next, err }
-			}()
-		} else {
-			ahead <- func() (move.Place, error) { return p.next(ctx, p.Source, t, upto, p.part) }
-		}
-		began := time.Now()
-		found, failed := p.compare(ctx, t, r)
-		next := <-ahead
-		if failed != nil {
-			return fmt.Errorf("compare %s: %w", t, failed)
-		}
-		found.Differences = p.astray(t, found.Differences)
-		if p.part = fit(p.part, time.Since(began)); !t.Seekable() { // a small part takes as long as a large one
-			p.part = mostPart
-		}
-		found.At = r.Upto
-		if err := tell(found); err != nil || r.Upto == nil {
-			return err
-		}
-		after = r.Upto
-		upto, err = next()
-	}
-}
-
-// next is where the next part ends, nil at the end of the table. Nobody but a server knows the order of keys, so the first server that has enough rows left says it; the others
-// then have about as many up to there.
-func (p *Pair) next(ctx context.Context, side []Session, t *move.Table, after move.Place, part int) (move.Place, error) {
-	if !t.Walkable() {
-		return nil, nil
-	}
-	for _, s := range side {
-		_, next, err := s.QueryAll(ctx, t.Next(after, max(1, part/len(side))))
-		if err != nil {
-			return nil, err
-		}
-		if len(next) > 0 {
-			return t.PlaceOf(client.Raw(next[0])), nil
-		}
-	}
-	return nil, nil
-}
-
-// fit is how many rows the next part should have, after one of n rows has taken so long. It at most doubles.
-func fit(n int, took time.Duration) int {
-	next := float64(n) * min(2, float64(partTime)/float64(max(took, time.Microsecond)))
-	return max(leastPart, min(mostPart, int(next)))
-}
-
-// compare compares a part: first as a whole, once more when the copy has caught up, and then its rows.
-func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range) (Progress, error) {
+// compare compares a part: first as a whole, again when the copy has caught up, and then its rows. It tells of the first look.
+func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range, first func(look)) (Progress, error) {
 	var most uint64
-	for again := range 2 {
+	for again := range sumTries {
 		if again > 0 {
 			if err := p.Settle(ctx); err != nil {
 				return Progress{}, err
 			}
 		}
+		began := time.Now()
 		here, there, err := p.sums(ctx, t, r)
+		if again == 0 && err == nil {
+			first(look{rows: here.rows, took: time.Since(began), equal: here == there})
+		}
 		if err != nil || here == there {
 			return Progress{Rows: here.rows}, err
 		}
@@ -229,71 +164,6 @@ func (p *Pair) whole(ctx context.Context, t *move.Table, r move.Range) (Progress
 	return Progress{Rows: after.rows, Differences: []Difference{{Table: t, What: Somewhere}}}, nil
 }
 
-// total is what move.Table.Sum reads.
-type total struct {
-	rows uint64
-	sum  string
-}
-
-// sum adds up what the servers of a side compute, all at the same time.
-func sum(ctx context.Context, side []Session, t *move.Table, r move.Range) (total, error) {
-	parts := make([]total, len(side))
-	digests := make([]*big.Int, len(side))
-	var g errgroup.Group
-	for i, s := range side {
-		g.Go(func() (err error) {
-			fl, _, unknown := flavor.Detect(s.ServerVersion())
-			_, rows, err := s.QueryAll(ctx, t.Sum(r, unknown == nil && fl.Has(flavor.BitwiseBytes)))
-			if err != nil {
-				return err
-			}
-			if len(rows) != 1 || len(rows[0]) != 2 {
-				return errors.New("the answer is no sum")
-			}
-			digest, ok := new(big.Int).SetString(rows[0][1].String(), 10)
-			if !ok {
-				return fmt.Errorf("the digest %q is no number", rows[0][1])
-			}
-			digests[i] = digest
-			parts[i].rows, err = strconv.ParseUint(rows[0][0].String(), 10, 64)
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
-		return total{}, err
-	}
-	var out total
-	all := new(big.Int)
-	for i := range parts {
-		out.rows += parts[i].rows
-		if t.Walkable() {
-			all.Xor(all, digests[i])
-		} else {
-			all.Add(all, digests[i])
-		}
-	}
-	out.sum = all.String()
-	return out, nil
-}
-
-// sums reads the sums of a part, which both servers compute at the same time. What one of them fails at does not break off the other. Of several servers each has less to
-// compute than a source that has all rows, so they tell meanwhile which rows they have.
-func (p *Pair) sums(ctx context.Context, t *move.Table, r move.Range) (here, there total, err error) {
-	var g errgroup.Group
-	var missing error
-	g.Go(func() (err error) { here, err = sum(ctx, p.Source, t, r); return err })
-	g.Go(func() error {
-		if there, missing = sum(ctx, p.Copy, p.there(t), r); missing == nil && p.Strays != nil {
-			p.strays, missing = p.Strays(ctx, r)
-		}
-		return nil
-	})
-	if err := g.Wait(); err != nil {
-		return here, there, err
-	}
-	return here, there, ofCopy(missing)
-}
-
 func ofCopy(err error) error {
 	if err == nil {
 		return nil
@@ -331,8 +201,8 @@ func (p *Pair) rows(ctx context.Context, t *move.Table, r move.Range) (Progress,
 	proven := map[string]int{}
 	what := map[string]What{}
 	var out Progress
-	for look := range looks {
-		if look > 0 {
+	for n := range looks {
+		if n > 0 {
 			if err := pause(ctx); err != nil {
 				return Progress{}, err
 			}
@@ -361,7 +231,7 @@ func (p *Pair) rows(ctx context.Context, t *move.Table, r move.Range) (Progress,
 			case b == a || b == c:
 				delete(proven, key)
 				continue
-			case look > 0 && !suspect:
+			case n > 0 && !suspect:
 				continue // it was right at an earlier look, or is new: its part is compared as it was found
 			case a == c:
 				proven[key]++

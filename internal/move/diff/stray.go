@@ -5,12 +5,11 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // Strays reads by what the rows of a range are placed on one server. It returns how many rows there are, and the places of those whose keyspace ids the server's shard does not have.
-func Strays(ctx context.Context, conn *client.Conn, t *move.Table, p *move.Placement, own vindex.KeyRange, r move.Range) (n uint64, strays []move.Place, err error) {
+func Strays(ctx context.Context, conn Session, t *move.Table, p *move.Placement, own vindex.KeyRange, r move.Range) (n uint64, strays []move.Place, err error) {
 	rows, err := conn.Query(ctx, p.Rows(r))
 	if err != nil {
 		return 0, nil, err

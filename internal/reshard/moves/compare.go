@@ -170,32 +170,32 @@ func (c *comparison) table(ctx context.Context, s *sides.Sides, t *move.Table) e
 	if err != nil {
 		return err
 	}
-	i := tableOf(s.Movement, t)
-	settle := func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, sides.SettleTime)
-		defer cancel()
-		return s.Settle(ctx)
-	}
-	how, from, ahead, to := s.Movement.GetTables()[i], s.From, s.Ahead, [][]*client.Conn{s.To}
-	if how.GetOnSources() == nil {
-		from, ahead = from[:1], ahead[:1]
-	}
-	if how.GetOnTargets() == nil {
-		to = to[:0]
-		for _, c := range s.To {
-			to = append(to, []*client.Conn{c})
-		}
-	}
-	strays, err := s.Strays(t, how)
+	how := s.Movement.GetTables()[tableOf(s.Movement, t)]
+	place, ranges, err := s.Homes(t, how)
 	if err != nil {
 		return err
 	}
-	for _, side := range to {
-		pair := diff.Pair{Source: sessions(from...), Ahead: sessions(ahead...), Copy: sessions(side...), Settle: settle, Strays: strays, There: func(t *move.Table) *move.Table {
-			return t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto())
-		}}
-		err := pair.Compare(ctx, t, nil, func(p diff.Progress) error { return c.note(ctx, t, p) })
-		if err != nil {
+	step := len(s.To)
+	if how.GetOnTargets() == nil {
+		step = 1
+	}
+	for first := 0; first < len(s.To); first += step {
+		pair := func(s *sides.Sides) *diff.Pair {
+			from := s.From
+			if how.GetOnSources() == nil {
+				from = from[:1]
+			}
+			return &diff.Pair{
+				Source: sessions(from...), Copy: sessions(s.To[first : first+step]...), Place: place, Ranges: ranges,
+				There: func(t *move.Table) *move.Table { return t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto()) },
+				Settle: func(ctx context.Context) error {
+					ctx, cancel := context.WithTimeout(ctx, sides.SettleTime)
+					defer cancel()
+					return s.Settle(ctx)
+				},
+			}
+		}
+		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.note(ctx, t, p) }, pair(s.Second)); err != nil {
 			return err
 		}
 	}

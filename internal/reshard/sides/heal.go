@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -13,8 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-
-	"golang.org/x/sync/errgroup"
 )
 
 const (
@@ -71,26 +68,14 @@ func (s *Sides) ranges() (out []vindex.KeyRange, err error) {
 	return out, nil
 }
 
-// Strays returns what finds the rows of a table that are on the wrong target, for diff.Pair; nil if each may be on any.
-func (s *Sides) Strays(t *move.Table, how *reshardv1.MovedTable) (func(context.Context, move.Range) ([]move.Place, error), error) {
-	into := t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto())
-	place, err := into.Placed(how.GetOnTargets())
+// Homes says where the rows of a table belong, and which of them each target is to have, for diff.Pair; nil if each may be on any.
+func (s *Sides) Homes(t *move.Table, how *reshardv1.MovedTable) (*move.Placement, []vindex.KeyRange, error) {
+	place, err := t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto()).Placed(how.GetOnTargets())
 	if err != nil || place == nil || len(s.To) == 1 {
-		return nil, err
+		return nil, nil, err
 	}
 	ranges, err := s.ranges()
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context, r move.Range) ([]move.Place, error) {
-		found := make([][]move.Place, len(s.To))
-		var g errgroup.Group
-		for i, c := range s.To {
-			g.Go(func() (err error) { _, found[i], err = diff.Strays(ctx, c, into, place, ranges[i], r); return err })
-		}
-		err := g.Wait()
-		return slices.Concat(found...), err
-	}, nil
+	return place, ranges, err
 }
 
 // healRow copies one row again. It is locked on the source meanwhile, so that nobody changes it between the look and the write.
@@ -140,7 +125,7 @@ func (s *Sides) healRow(ctx context.Context, from []*client.Conn, t, into *move.
 	}
 	bounded, cancel := context.WithTimeout(ctx, lockedTime)
 	defer cancel()
-	if err := s.settleBy(bounded, s.Ahead); err != nil {
+	if err := s.settleBy(bounded, s.Second.From); err != nil {
 		return err
 	}
 	for i, c := range s.To {

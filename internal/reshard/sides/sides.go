@@ -36,37 +36,39 @@ const (
 type Sides struct {
 	Movement *reshardv1.Movement
 	From, To []*client.Conn
-	// Ahead are second sessions on the sources, if rows are to be compared.
-	Ahead []*client.Conn
-	into  [][]int
+	// Second are other sessions on the same servers, if rows are to be compared; they may be used at the same time.
+	Second *Sides
+	into   [][]int
 	// known are tables that were asked for, by target and name.
 	known map[tableAt]*copied
 }
 
 // Close ends the sessions.
 func (s *Sides) Close() {
-	for _, c := range slices.Concat(s.From, s.To, s.Ahead) {
+	if s.Second != nil {
+		s.Second.Close()
+	}
+	for _, c := range slices.Concat(s.From, s.To) {
 		if c != nil {
 			_ = c.Close() // what it did not commit is nothing
 		}
 	}
 }
 
-// Open opens the sessions, with those of Ahead to compare; they must be closed.
+// Open opens the sessions, with those of Second to compare; they must be closed.
 func Open(ctx context.Context, t *topo.Topo, login credentials.Login, m *reshardv1.Movement, compare bool) (_ *Sides, err error) {
 	s := &Sides{Movement: m, From: make([]*client.Conn, len(m.GetSources())), To: make([]*client.Conn, len(m.GetTargets()))}
 	if s.into, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
-	var again []*reshardv1.MovementEnd
-	if compare {
-		again, s.Ahead = m.GetSources(), make([]*client.Conn, len(m.GetSources()))
-	}
 	var g errgroup.Group
+	if compare {
+		g.Go(func() (err error) { s.Second, err = Open(ctx, t, login, m, false); return err })
+	}
 	for _, side := range []struct {
 		ends  []*reshardv1.MovementEnd
 		conns []*client.Conn
-	}{{m.GetSources(), s.From}, {m.GetTargets(), s.To}, {again, s.Ahead}} {
+	}{{m.GetSources(), s.From}, {m.GetTargets(), s.To}} {
 		for i, e := range side.ends {
 			g.Go(func() error {
 				p, err := servers.Find(ctx, t, e.GetKeyspace(), e.GetShard())

@@ -1,0 +1,106 @@
+package copy_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copy"
+	"github.com/pelorusdb/pelorus/test/servers"
+)
+
+// edited are columns with values that text might not keep. For some of them an UPDATE must be used; the others have to come right too.
+var edited = []struct {
+	definition string
+	update     bool
+	values     []string
+}{
+	{"BIGINT", true, []string{"-9223372036854775808", "9223372036854775807", "0", "NULL"}},
+	{"BIGINT UNSIGNED", true, []string{"18446744073709551615", "18446744073709551614", "1"}},
+	{"INT(7) ZEROFILL", true, []string{"0", "42"}},
+	{"DECIMAL(40,20)", true, []string{"0.00000000000000000001", "-12345678901234567890.1", "0"}},
+	{"ENUM('3','1','2')", true, []string{"'1'", "'2'", "'3'", "'none'", "NULL"}},
+	{"DATE", true, []string{"'0000-00-00'", "'2024-02-31'", "'2024-02-29'"}},
+	{"TIME(6)", true, []string{"'-00:00:00.000001'", "'838:59:59'"}},
+	{"VARCHAR(20) CHARACTER SET utf8mb4", true, []string{"'a'", "'A'", "'a '", "''", "'😀'", `'it''s \\ \0'`, "'_x'", "NULL", "'NULL'"}},
+	{"CHAR(9) CHARACTER SET latin1", true, []string{"'a'", "'A'", "'b'", "'ä'"}},
+	{"VARCHAR(9) CHARACTER SET utf16", false, []string{"'a'", "'語'"}},
+	{"YEAR", false, []string{"0", "2000"}},
+	{"FLOAT", false, []string{"16777216", "0.1"}},
+	{"SET('2','1')", false, []string{"'1'", "'2'", "''"}},
+	{"BIT(8)", false, []string{"1", "49"}},
+	{"VARBINARY(9)", false, []string{"x'ff00'", "''"}},
+}
+
+// caughtUp follows all changes of the source, and returns by how many UPDATEs of rows that was done.
+func (b *bed) caughtUp(epoch uint64) (updates int, tables []*move.Table) {
+	b.t.Helper()
+	to, end := b.dial(b.split[0]), b.position()
+	b.run(to, "SET GLOBAL log_output = 'TABLE', GLOBAL general_log = OFF", "TRUNCATE mysql.general_log", "SET GLOBAL general_log = ON")
+	_, tables = b.whole(epoch, func(p copy.Progress) bool { return p.Position.Contains(end).IsTrue() })
+	if _, err := fmt.Sscanf(b.one(to, "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE `wide`%'"), "[[%d]]", &updates); err != nil {
+		b.t.Fatal(err)
+	}
+	return updates, tables
+}
+
+// TestEdits: a backlog of updates is written by UPDATEs of the columns that changed, with the same result as whole rows have: for all types, for keys that no double tells apart, and
+// on a target that is not what it should be.
+func TestEdits(t *testing.T) {
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			seed := uint64(time.Now().UnixNano())
+			t.Logf("seed %d", seed)
+			rnd, b, epoch := rand.New(rand.NewPCG(seed, 0)), newBed(t, family), uint64(1)
+			var columns []string
+			for i, c := range edited {
+				columns = append(columns, fmt.Sprintf("c%d %s", i, c.definition))
+			}
+			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE many (id BIGINT UNSIGNED PRIMARY KEY, "+strings.Join(columns, ", ")+")",
+				"CREATE TABLE stamped (id INT PRIMARY KEY, a INT, b INT, twice INT AS (a * 2) STORED, at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), KEY (a), CHECK (a <= b))",
+				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE)")
+			b.run(b.from, "INSERT INTO many (id) SELECT id FROM shop.item WHERE id <= 120 UNION ALL SELECT 18446744073709551615 - id FROM shop.item WHERE id <= 600",
+				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id FROM shop.item WHERE id <= 100")
+			b.whole(epoch, func(p copy.Progress) bool { return p.Done })
+			step := func(what string, update bool, statements ...string) {
+				t.Helper()
+				b.run(b.from, statements...)
+				epoch++
+				updates, tables := b.caughtUp(epoch)
+				if b.equal(tables); t.Failed() || (updates > 0) != update {
+					t.Fatalf("%s: %d UPDATEs", what, updates)
+				}
+			}
+			set := func(column, shift int) string {
+				out := fmt.Sprintf("UPDATE many SET c%d = CASE (id %% 101 + %d) %% %d", column, shift, len(edited[column].values))
+				for i, v := range edited[column].values {
+					out += fmt.Sprintf(" WHEN %d THEN %s", i, v)
+				}
+				return out + " END"
+			}
+			for i, c := range edited {
+				step(c.definition, c.update, set(i, 0))
+			}
+			mixed := []string{"BEGIN"}
+			for range 100 {
+				where := fmt.Sprintf(" WHERE id %% 37 = %d", rnd.IntN(37))
+				mixed = append(mixed, []string{
+					set(rnd.IntN(2), rnd.IntN(9)) + where, set(rnd.IntN(len(edited)), rnd.IntN(9)) + where, "DELETE FROM many" + where + " AND id < 200 LIMIT 1",
+					fmt.Sprintf("REPLACE INTO many (id, c3) VALUES (%d, 7)", rnd.IntN(200)), "UPDATE IGNORE many SET id = id + 1" + where + " AND id < 200",
+				}[rnd.IntN(5)])
+			}
+			step("several changes of the same rows", true, append(mixed, "UPDATE stamped SET b = b + 1", "COMMIT")...)
+			step("a time that the server sets", true, "UPDATE stamped SET a = a + 1")
+			step("a time that is kept", true, "UPDATE stamped SET a = a + 1, at = at")
+			step("values of a unique key take each other's place", false, "UPDATE seat SET u = u + 1 ORDER BY id DESC")
+			to := b.dial(b.split[0])
+			b.run(to, "DELETE FROM wide.stamped WHERE id = 7")
+			step("a row is missing", true, "UPDATE stamped SET a = a + 1")
+			b.run(to, "UPDATE wide.stamped SET b = a WHERE id = 7")
+			step("a row would violate its constraint", true, "UPDATE stamped SET a = a + 1")
+		})
+	}
+}
