@@ -29,14 +29,14 @@ type aim struct {
 
 func aims() []aim {
 	return []aim{
-		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000},
+		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000}, {what: Mixed, want: 50_000},
 		{what: Busy, want: 0.7, to: Idle}, {what: Memory, want: 300, most: true},
 	}
 }
 
 // peers are what is compared with what.
 func peers() map[string]string {
-	return map[string]string{Copy: Dump, Floor: Copy, Compare: Checksum, Busy: Idle}
+	return map[string]string{Copy: Dump, Compare: Checksum, Busy: Idle}
 }
 
 func (r *Report) of(what string) []float64 {
@@ -67,11 +67,11 @@ func median(v []float64) float64 {
 
 // Print writes the table, and what became of the aims.
 func (r *Report) Print(w io.Writer) {
-	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d writes/s meanwhile; binlog and commit flushed to disk\n\n",
+	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d writes/s meanwhile (not for the peers); binlog and commit flushed to disk\n\n",
 		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn, r.Config.Writes)
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "what\tper second\tmin-max\tx peer")
-	for _, what := range []string{Copy, Dump, Floor, Compare, Checksum, CatchUp, Written, Idle, Busy, Memory} {
+	for _, what := range []string{Copy, Dump, Floor, Compare, Checksum, CatchUp, Mixed, Written, Idle, Busy, Memory} {
 		v := r.of(what)
 		if len(v) == 0 {
 			continue
@@ -83,6 +83,9 @@ func (r *Report) Print(w io.Writer) {
 		fmt.Fprintf(tw, "%s\t%.0f\t%.0f-%.0f\t%s\n", what, median(v), slices.Min(v), slices.Max(v), ratio)
 	}
 	_ = tw.Flush()
+	if len(r.of(Floor)) > 0 {
+		fmt.Fprintf(w, "\nThe copy has %.2f of the speed that the targets have alone.\n", r.ratio(Copy, Floor))
+	}
 	fmt.Fprintln(w, "\nAims")
 	for _, a := range aims() {
 		v := r.of(a.what)

@@ -1,5 +1,5 @@
-// Package rows measures how fast rows are moved between shards, in one run and taking turns with what anybody has: mysqldump piped into mysql and the targets' own LOAD DATA for the copy, and CHECKSUM TABLE for the
-// comparison. It starts its own cluster on loopback, and removes it when it ends.
+// Package rows measures how fast rows are moved between shards, in one run with what anybody has: mysqldump piped into mysql and the targets' own LOAD DATA for the copy, and CHECKSUM TABLE for the
+// comparison. An application writes meanwhile, but not while these peers run. It starts its own cluster on loopback, and removes it when it ends.
 //
 // It decides nothing: no test depends on a time that it measures.
 package rows
@@ -57,10 +57,11 @@ const (
 	Floor    = "LOAD DATA, the targets alone"
 	Compare  = "verify"
 	Checksum = "CHECKSUM TABLE"
-	CatchUp  = "catch up"
+	CatchUp  = "catch up with updates"
+	Mixed    = "catch up with all three"
 	Idle     = "point selects, idle"
 	Busy     = "point selects while rows are copied"
-	// Written is what the application got through during a measurement.
+	// Written is what the application got through during a measurement: its least figure is the one that matters.
 	Written = "writes meanwhile"
 	// Memory is the most that the agent of the source had, in MB.
 	Memory = "agent's memory, MB"
@@ -274,7 +275,7 @@ func (b *bed) round(ctx context.Context, round int) error {
 	for _, s := range []struct {
 		what string
 		do   func(context.Context, int, string) error
-	}{{Compare, b.compare}, {Checksum, b.checksum}, {CatchUp, b.catchUp}, {Floor, b.floor}} {
+	}{{Compare, b.compare}, {Checksum, b.checksum}, {Floor, b.floor}, {CatchUp, b.catchUp(CatchUp, b.update)}, {Mixed, b.catchUp(Mixed, b.mixed)}} {
 		if !b.wants(s.what) {
 			continue
 		}
@@ -377,81 +378,6 @@ func (b *bed) checksum(ctx context.Context, round int, _ string) error {
 	}
 	b.note(round, Checksum, b.Rows, time.Since(began))
 	return nil
-}
-
-// catchUp measures how fast a backlog of small transactions is followed, from the moment that the streams go on.
-func (b *bed) catchUp(ctx context.Context, round int, name string) error {
-	if _, err := b.pelorus(ctx, "reshard", "pause", name, "--wait"); err != nil {
-		return err
-	}
-	source, err := b.db(b.source)
-	if err != nil {
-		return err
-	}
-	defer source.Close()
-	var left atomic.Int64
-	left.Store(int64(b.Changes / perTxn))
-	var work sync.WaitGroup
-	failed := make(chan error, writers)
-	for i := range writers {
-		work.Go(func() {
-			for n := left.Add(-1); n >= 0 && ctx.Err() == nil; n = left.Add(-1) {
-				first := int((n*7919+int64(i))%int64(b.Rows/perTxn))*perTxn + 1
-				if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = k + 1 WHERE id BETWEEN ? AND ?", first, first+perTxn-1); err != nil {
-					failed <- err
-					return
-				}
-			}
-		})
-	}
-	work.Wait()
-	select {
-	case err := <-failed:
-		return fmt.Errorf("write the backlog: %w", err)
-	default:
-	}
-	// The last change is looked for on the targets.
-	mark := time.Now().UnixNano() % 1_000_000_000
-	if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND ?", mark, marked); err != nil {
-		return err
-	}
-	return b.writing(ctx, round, CatchUp, func() error { return b.resume(ctx, round, name, mark) })
-}
-
-// resume lets the streams go on, and waits until both targets have the mark.
-func (b *bed) resume(ctx context.Context, round int, name string, mark int64) error {
-	began := time.Now()
-	if _, err := b.pelorus(ctx, "reshard", "resume", name, "--wait"); err != nil {
-		return err
-	}
-	for _, t := range b.targets {
-		if err := b.await(ctx, t, mark); err != nil {
-			return err
-		}
-	}
-	b.note(round, CatchUp, b.Changes, time.Since(began))
-	return nil
-}
-
-func (b *bed) await(ctx context.Context, server devcluster.Process, mark int64) error {
-	target, err := b.db(server)
-	if err != nil {
-		return err
-	}
-	defer target.Close()
-	tick := time.NewTicker(pollStep)
-	defer tick.Stop()
-	for {
-		var n int
-		if err := target.QueryRowContext(ctx, "SELECT COUNT(*) FROM sbtest1 WHERE id BETWEEN 1 AND ? AND k = ?", marked, mark).Scan(&n); err != nil || n > 0 {
-			return err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
 }
 
 // selects measures what the source's server does for others while its rows are copied, and while they are not.
