@@ -180,7 +180,7 @@ func (b *Batch) state(at Place) *state {
 func (b *Batch) Change(before, after Row) {
 	if after.edit.columns != 0 {
 		s := b.state(after.key)
-		if (s.stood || s.fresh) && s.now.edit.columns != after.edit.columns { // the target lacks more than this edit
+		if s.stood || s.fresh { // the target lacks more than this edit
 			after = after.Whole()
 		}
 		s.stood, s.now = true, after
@@ -252,12 +252,17 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	var changed, fresh []Row
 	names := b.table.quotedKey()
 	shared := b.table.home != nil
+	listed := !shared && b.table.counted()
 	// Neighbours are written together, which spares the server most of its way to them. For numbers it is their order.
 	slices.SortFunc(b.order, func(a, b *state) int {
 		return cmp.Or(cmp.Compare(len(a.place[0]), len(b.place[0])), slices.Compare(a.place, b.place))
 	})
 	for _, s := range b.order {
-		if s.stood && (shared && !s.fresh || s.now.None()) {
+		switch {
+		case !s.stood || !s.now.None() && (!shared || s.fresh):
+		case listed:
+			gone = append(gone, s.place[0])
+		default:
 			gone = append(gone, b.table.is(names, s.place, s.home[:min(len(s.home), len(b.table.home))]))
 		}
 		switch {
@@ -277,9 +282,23 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	}
 	return func(yield func(string, *Claim) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = pack("DELETE FROM "+b.table.String()+" WHERE ", gone, " OR ", most, plain) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
+		_ = b.table.deletes(gone, listed, most, plain) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
 			b.table.updates(edited, most, yield) && b.table.claims(fresh, true, most, yield) && b.table.claims(changed, false, most, yield)
 	}
+}
+
+// deletes removes rows by their conditions, or if they are listed by the numbers that are their keys, which servers make less work of.
+func (t *Table) deletes(gone []string, listed bool, most int, yield func(sql string, from, to int) bool) bool {
+	begin := "DELETE FROM " + t.String() + " WHERE "
+	if !listed {
+		return pack(begin, gone, " OR ", most, yield)
+	}
+	for keys := range slices.Chunk(gone, mostListed) {
+		if !pack(begin+t.quotedKey()[0]+" IN (", keys, ", ", most, func(sql string, from, to int) bool { return yield(sql+")", from, to) }) {
+			return false
+		}
+	}
+	return true
 }
 
 // is is the condition for a row by its key, whose columns have these names, and by what tells whose it is. Of all forms it is the one with which both families look up many rows in the

@@ -48,7 +48,7 @@ func TestShared(t *testing.T) {
 		want  []string
 	}{
 		"one source": {made, []string{
-			"DELETE FROM `shop`.`item` WHERE `id` = 2 OR `id` = 5 OR `id` = 6",
+			"DELETE FROM `shop`.`item` WHERE `id` IN (2, 5, 6)",
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
 		"several": {made.Shared([]string{"OWNER"}), []string{
@@ -58,7 +58,7 @@ func TestShared(t *testing.T) {
 			"INSERT IGNORE" + into + "(1, 7, 2)",
 		}},
 		"several, which place by the key": {made.Shared([]string{"id"}), []string{
-			"DELETE FROM `shop`.`item` WHERE `id` = 2 OR `id` = 5 OR `id` = 6",
+			"DELETE FROM `shop`.`item` WHERE `id` IN (2, 5, 6)",
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
 	} {

@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// leastEdits is from how many rows on the same columns are worth an UPDATE of their own. mostEdits is how many one of them has: from 1,000 on MariaDB makes a table of the list.
-const leastEdits, mostEdits = 16, 500
+// leastEdits is from how many rows on the same columns are worth an UPDATE of their own. mostListed is how many keys a statement lists: from 1,000 on MariaDB makes a table of the list.
+const leastEdits, mostListed = 16, 500
 
 // An edit is a change that leaves a row's key as it is. Many edits of the same columns are written by one UPDATE, which takes servers a quarter less than to REPLACE these rows:
 //
@@ -108,7 +108,7 @@ func (t *Table) updates(by map[uint64][]*Row, most int, yield func(string, *Clai
 	for _, columns := range slices.Sorted(maps.Keys(by)) {
 		for rows := by[columns]; len(rows) > 0; {
 			n := 0
-			for size := 0; n < min(len(rows), mostEdits) && size < most; n++ {
+			for size := 0; n < min(len(rows), mostListed) && size < most; n++ {
 				for _, v := range rows[n].edit.values {
 					size += len(v) + 2*len(rows[n].key[0])
 				}

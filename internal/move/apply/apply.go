@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -32,8 +33,8 @@ const (
 	tries, errDeadlock, errDuplicate = 10, 1213, 1062
 	// errNoTable and errNoDatabase are the servers' answers if what is to be emptied is not there.
 	errNoTable, errNoDatabase = 1146, 1049
-	// errCheck and errCheckMariaDB are theirs for a row that violates a CHECK constraint.
-	errCheck, errCheckMariaDB = 3819, 4025
+	// errNoKey is theirs for an index that is not there, errRange for a generated value that does not fit, errCheck and errCheckMariaDB for a row that violates a CHECK constraint.
+	errNoKey, errRange, errCheck, errCheckMariaDB = 1176, 1690, 3819, 4025
 )
 
 // ErrSuperseded says that the stream belongs to somebody else by now, or is no more.
@@ -343,7 +344,7 @@ func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.
 // put runs a statement of a batch and sees to its claim, if it has one. It returns the rows that stay in doubt, which only Shared tables have.
 func put(ctx context.Context, conn *client.Conn, statement string, claim *move.Claim) (lost *move.Claim, err error) {
 	ok, err := conn.Exec(ctx, statement)
-	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) || err != nil && !unchecked(err) {
+	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) || err != nil && !misfit(err) {
 		return nil, err
 	}
 	whole, edits := claim.Instead(statementBytes)
@@ -361,10 +362,10 @@ func put(ctx context.Context, conn *client.Conn, statement string, claim *move.C
 	return nil, nil
 }
 
-// unchecked says that a statement, and no more, was undone for a CHECK constraint: an edit does not fit a row that somebody has changed on the target.
-func unchecked(err error) bool {
+// misfit says that a statement, and no more, was undone because the target's table or row is not what the source's was, which need not stand in the way of whole rows.
+func misfit(err error) bool {
 	answer, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && (answer.Errno == errCheck || answer.Errno == errCheckMariaDB)
+	return ok && slices.Contains([]uint16{errDuplicate, errNoKey, errRange, errCheck, errCheckMariaDB}, answer.Errno)
 }
 
 // contest does with the rows of a claim that were not written what is right mostly, and returns which those are.

@@ -3,6 +3,7 @@ package copy_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -61,13 +62,14 @@ func TestEdits(t *testing.T) {
 			}
 			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE many (id BIGINT UNSIGNED PRIMARY KEY, "+strings.Join(columns, ", ")+")",
 				"CREATE TABLE stamped (id INT PRIMARY KEY, a INT, b INT, twice INT AS (a * 2) STORED, at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), KEY (a), CHECK (a <= b))",
-				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE)")
+				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE)", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)", "CREATE TABLE odd (id INT NOT NULL, a INT, b INT, huge BIGINT AS (4611686018427387904 * (a DIV b)) STORED, UNIQUE KEY one (id))")
+			b.run(b.from, "INSERT INTO ballast VALUES (1, ''), (2, '')", "INSERT INTO odd (id, a, b) SELECT id, id, 1000 FROM shop.item WHERE id <= 50")
 			b.run(b.from, "INSERT INTO many (id) SELECT id FROM shop.item WHERE id <= 120 UNION ALL SELECT 18446744073709551615 - id FROM shop.item WHERE id <= 600",
 				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id FROM shop.item WHERE id <= 100")
 			b.whole(epoch, func(p copy.Progress) bool { return p.Done })
 			step := func(what string, update bool, statements ...string) {
 				t.Helper()
-				b.run(b.from, statements...)
+				b.run(b.from, slices.Concat([]string{"BEGIN", "UPDATE ballast SET v = REPEAT(RAND(), 20000)"}, statements, []string{"COMMIT"})...) // which makes it a backlog
 				epoch++
 				updates, tables := b.caughtUp(epoch)
 				if b.equal(tables); t.Failed() || (updates > 0) != update {
@@ -84,7 +86,7 @@ func TestEdits(t *testing.T) {
 			for i, c := range edited {
 				step(c.definition, c.update, set(i, 0))
 			}
-			mixed := []string{"BEGIN"}
+			var mixed []string
 			for range 100 {
 				where := fmt.Sprintf(" WHERE id %% 37 = %d", rnd.IntN(37))
 				mixed = append(mixed, []string{
@@ -92,7 +94,7 @@ func TestEdits(t *testing.T) {
 					fmt.Sprintf("REPLACE INTO many (id, c3) VALUES (%d, 7)", rnd.IntN(200)), "UPDATE IGNORE many SET id = id + 1" + where + " AND id < 200",
 				}[rnd.IntN(5)])
 			}
-			step("several changes of the same rows", true, append(mixed, "UPDATE stamped SET b = b + 1", "COMMIT")...)
+			step("several changes of the same rows", true, append(mixed, "UPDATE stamped SET b = b + 1")...)
 			step("a time that the server sets", true, "UPDATE stamped SET a = a + 1")
 			step("a time that is kept", true, "UPDATE stamped SET a = a + 1, at = at")
 			step("values of a unique key take each other's place", false, "UPDATE seat SET u = u + 1 ORDER BY id DESC")
@@ -101,6 +103,17 @@ func TestEdits(t *testing.T) {
 			step("a row is missing", true, "UPDATE stamped SET a = a + 1")
 			b.run(to, "UPDATE wide.stamped SET b = a WHERE id = 7")
 			step("a row would violate its constraint", true, "UPDATE stamped SET a = a + 1")
+			b.run(to, "UPDATE wide.odd SET b = 4 WHERE id = 7")
+			step("a generated value would not fit", true, "UPDATE odd SET a = a + 1")
+			b.run(to, "ALTER TABLE wide.odd ADD UNIQUE KEY more (a)")
+			step("the target has another unique key", true, "UPDATE odd SET a = a + 1")
+
+			b.run(to, "UPDATE wide.stamped SET b = 999 WHERE id = 7")
+			b.run(b.from, "UPDATE stamped SET a = a + 1")
+			updates, tables := b.caughtUp(epoch + 1)
+			if b.equal(tables); updates > 0 {
+				t.Errorf("a stream that keeps up has used %d UPDATEs, which mend no row", updates)
+			}
 		})
 	}
 }

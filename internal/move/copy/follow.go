@@ -67,13 +67,14 @@ func (c *copier) follow(ctx context.Context) error {
 	if err != nil || len(txns) == 0 {
 		return err
 	}
-	if few(txns) {
+	backlog := !few(txns)
+	if !backlog {
 		c.gathered = time.Now().Add(gather)
 	}
 	l := c.newLoad()
 	for _, run := range c.runs(txns) {
 		batches := c.batches()
-		if err := c.collect(run, batches); err != nil {
+		if err := c.collect(run, batches, backlog && c.now.Copied); err != nil {
 			return c.sendBefore(ctx, batches, err)
 		}
 		if err := c.add(l, batches, c.now); err != nil {
@@ -135,8 +136,9 @@ func (c *copier) batches() [][]*move.Batch {
 	return out
 }
 
-// collect puts the changes of transactions into the batches of the targets that lack them.
-func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch) error {
+// collect puts the changes of transactions into the batches of the targets that lack them. Without edits rows are written whole. That must be while a target may lack a row, or have it from a
+// later time; and it is worth its cost as long as the stream keeps up, since it mends rows that somebody has changed on a target and that never stand still for a comparison.
+func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch, edits bool) error {
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
 			if err := c.statement(q); err != nil {
@@ -158,7 +160,7 @@ func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch) err
 				if change.To == i || change.To == everywhere {
 					after = change.After
 				}
-				if !c.now.Copied { // the target may not have the row yet, or have it from a later time
+				if !edits {
 					after = after.Whole()
 				}
 				batches[i][change.Table].Change(before, after)

@@ -130,7 +130,7 @@ func (c *copier) meanwhile(ctx context.Context, batches [][]*move.Batch) (all bo
 		}
 		var txns []feed.Txn[[]Change]
 		if txns, err = c.feed.Next(ctx); err == nil {
-			err = c.collect(txns, batches)
+			err = c.collect(txns, batches, false)
 		}
 		for _, t := range txns {
 			if len(t.Rows) > 0 {

@@ -14,10 +14,13 @@ import (
 // sparse is how many keys may fit into a part for each of its rows if the end of the next one is to be counted off, and not looked for. It bounds by how much that part may be too large.
 const sparse = 8
 
+// mostUntold is how many parts may be cut off and not yet told of: others go on while one takes long.
+const mostUntold = 64
+
 // Compare compares a table, from behind a place on, and tells of each part, in their order and of one at a time. Others are pairs of the same sides with sessions of their own, which compare
 // further parts meanwhile. It ends with the table, with the first error, or with that of tell.
 func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Place, tell func(Progress) error, others ...*Pair) error {
-	w := &walk{table: t, size: &p.size, after: after, tell: tell, waiting: map[int]Progress{}}
+	w := &walk{table: t, size: &p.size, after: after, tell: tell, untold: make(chan struct{}, mostUntold), waiting: map[int]Progress{}}
 	work, ctx := errgroup.WithContext(ctx)
 	for _, pair := range append([]*Pair{p}, others...) {
 		work.Go(func() error { return w.run(ctx, pair) })
@@ -29,6 +32,8 @@ func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Place, tel
 type walk struct {
 	table *move.Table
 	tell  func(Progress) error
+	// untold has something for each part that is not told of yet.
+	untold chan struct{}
 
 	mu   sync.Mutex
 	size *size
@@ -51,11 +56,17 @@ type part struct {
 // run compares one part after the other by a pair.
 func (w *walk) run(ctx context.Context, p *Pair) error {
 	for {
+		select {
+		case w.untold <- struct{}{}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 		next, ok, err := w.next(ctx, p.Source)
 		if err != nil {
 			return fmt.Errorf("find the next part of %s: %w", w.table, err)
 		}
 		if !ok {
+			<-w.untold
 			return nil
 		}
 		found, err := p.compare(ctx, w.table, next.Range, func(l look) { w.learn(next, l) })
@@ -95,7 +106,7 @@ func (w *walk) end(ctx context.Context, side []Session, n int) (move.Place, erro
 		return nil, nil
 	}
 	if w.spread > 0 {
-		if end, ok := t.Ahead(w.after, min(mostRead, int(w.spread*float64(n)))); ok {
+		if end, ok := t.Ahead(w.after, max(1, min(mostRead/len(side), int(w.spread*float64(n))))); ok { // each server may have each number
 			return end, nil
 		}
 	}
@@ -118,7 +129,7 @@ func (w *walk) learn(p part, l look) {
 	w.size.learn(p.rows, l)
 	w.spread = 0
 	if width, ok := w.table.Width(p.Range); ok && width <= sparse*l.rows {
-		w.spread = max(1, float64(width)/float64(l.rows))
+		w.spread = float64(width) / float64(l.rows)
 	}
 }
 
@@ -138,5 +149,6 @@ func (w *walk) done(number int, found Progress) error {
 			return err
 		}
 		w.told++
+		<-w.untold
 	}
 }

@@ -122,7 +122,7 @@ func readIndexes(ctx context.Context, s Session, in string) (map[string][]move.I
 // Sizes are about how many rows the tables of a database have.
 func Sizes(ctx context.Context, conn *client.Conn, database string) (map[string]uint64, error) {
 	if !conn.IsMariaDB() { // which has no old figures
-		if _, _, err := conn.QueryAll(ctx, "SET SESSION group_concat_max_len = 1024 /*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
+		if _, _, err := conn.QueryAll(ctx, "SET SESSION group_concat_max_len = @@SESSION.group_concat_max_len /*!80003 , information_schema_stats_expiry = 0 */"); err != nil {
 			return nil, err
 		}
 	}

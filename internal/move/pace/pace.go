@@ -17,6 +17,8 @@ const (
 	probeEvery, steadyEvery, probe = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
 	// chance is by how many standard deviations the statements that are counted in a rest may differ from their mean by chance alone. For requests that come independently one is the root of the count.
 	chance = 2
+	// enough is how many statements tell a rate to a tenth, and unsureEvery how long a copy works between two rests while it can't tell whether others suffer.
+	enough, unsureEvery = 400, 2 * time.Second
 	// least and most bound a rest.
 	least, most = 100 * time.Millisecond, 3 * time.Second
 	// mostRest is how much of its time the copy rests at most, so that it ends at all.
@@ -30,9 +32,10 @@ const (
 // rate is how fast statements were run, newer ones counting more.
 type rate struct{ statements, seconds float64 }
 
-func (r *rate) add(took time.Duration, statements uint64) {
-	r.statements = r.statements*fade + float64(statements)
-	r.seconds = r.seconds*fade + took.Seconds()
+// add notes a measurement, after which so much of the earlier ones counts.
+func (r *rate) add(took time.Duration, statements uint64, keep float64) {
+	r.statements = r.statements*keep + float64(statements)
+	r.seconds = r.seconds*keep + took.Seconds()
 }
 
 func (r *rate) perSecond() float64 {
@@ -55,13 +58,15 @@ type Governor struct {
 
 // Worked notes that the copy has worked for so long, while others had so many statements run, and returns how long to rest now: mostly not at all.
 func (g *Governor) Worked(took time.Duration, statements uint64) time.Duration {
-	g.busy.add(took, statements)
+	g.busy.add(took, statements, fade)
 	g.since += took
 	rest := time.Duration(float64(g.since) * g.perWork())
 	switch {
 	case rest >= least:
 		return min(rest, most)
 	case g.calm.seconds == 0: // before it takes anything from others it must know what they have
+		return probe
+	case g.since >= unsureEvery && g.calm.perSecond() >= quiet && g.busy.perSecond() < Share*g.calm.perSecond():
 		return probe
 	case g.since >= steadyEvery, g.since >= probeEvery && g.busy.perSecond() > max(quiet, g.calm.perSecond()+g.calm.doubt()):
 		return probe
@@ -82,6 +87,13 @@ func (g *Governor) perWork() float64 {
 
 // Rested notes a rest.
 func (g *Governor) Rested(took time.Duration, statements uint64) {
-	g.calm.add(took, statements)
+	// Few statements are added up until they say something, unless the other work has changed.
+	keep, expected := fade, g.calm.perSecond()*took.Seconds()
+	if n := float64(statements); g.calm.statements < enough {
+		if keep = 1; math.Abs(n-expected) > chance*math.Sqrt(max(n, expected)) {
+			keep = 0
+		}
+	}
+	g.calm.add(took, statements, keep)
 	g.since = 0
 }

@@ -34,6 +34,8 @@ func TestGovernor(t *testing.T) {
 		{"little else runs", 5, 40, 0, 0.95},
 		{"the copy disturbs nobody", 9900, 10_000, 0.97, 0.95},
 		{"the copy takes half", 5000, 10_000, 0.82, 0.25},
+		{"it takes half of few statements", 30, 60, 0.82, 0.25},
+		{"it takes a quarter of some", 150, 200, 0.82, 0.5},
 		{"the copy takes nearly all", 500, 10_000, 0.82, 0.09},
 	} {
 		kept, worked := play(c.busy, c.calm)
@@ -85,7 +87,7 @@ func TestGovernorChance(t *testing.T) {
 			}
 		}
 	}
-	if rest > work/50 {
+	if rest > work/30 {
 		t.Errorf("copies rested %s and worked %s", rest, work)
 	}
 }
