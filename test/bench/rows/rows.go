@@ -54,7 +54,7 @@ type Sample struct {
 const (
 	Copy     = "copy"
 	Dump     = "mysqldump | mysql"
-	Floor    = "LOAD DATA, the targets alone"
+	Floor    = "LOAD DATA by the targets alone"
 	Compare  = "verify"
 	Checksum = "CHECKSUM TABLE"
 	CatchUp  = "catch up with updates"
