@@ -23,7 +23,7 @@ const (
 	// sumTries is how often the sums of a part are read before its rows are, which takes ten times as long.
 	sumTries = 3
 	// mostRead is how many rows of a part are compared one by one.
-	mostRead = 3 * mostPart
+	mostRead = 3 * slowPart
 	// lookEvery is the pause between two looks at rows that differ: what only one of the servers shows yet is soon there on both.
 	lookEvery = 300 * time.Millisecond
 	// looks is how often rows are read before those that never stand still are given up, proofs how often a difference must be there.

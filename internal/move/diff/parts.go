@@ -89,7 +89,7 @@ func (w *walk) next(ctx context.Context, side []Session) (next part, ok bool, er
 	}
 	next = part{Range: move.Range{After: w.after}, number: w.cut, rows: w.size.next()}
 	if w.cut > 0 && !w.table.Seekable() { // a small part takes as long as a large one
-		next.rows = mostPart
+		next.rows = slowPart
 	}
 	if next.Upto, err = w.end(ctx, side, next.rows); err != nil {
 		return next, false, err

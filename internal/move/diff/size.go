@@ -5,8 +5,10 @@ import "time"
 const (
 	// partTime is how long a server should work on one part: a statement that reads for long keeps old versions of rows.
 	partTime = 300 * time.Millisecond
-	// firstPart, leastPart and mostPart are numbers of rows.
-	firstPart, leastPart, mostPart = 2000, 100, 200_000
+	// firstPart, leastPart and mostPart are numbers of rows. Beyond that a statement's own cost is nothing, and a part that is read again costs the more.
+	firstPart, leastPart, mostPart = 2000, 100, 40_000
+	// slowPart is how many a part has where servers read through the table for each.
+	slowPart = 200_000
 	// wary is by how much parts grow once one was not equal at the first look, which halves them. So one in fifteen is not, whatever is written meanwhile.
 	wary = 1.05
 )
