@@ -154,7 +154,7 @@ func (t *Table) update(rows []*Row) string {
 
 // Instead are the statements that write the rows of an UPDATE whole, where the target has not had all of them, or not as the source had; false if the claim is not that of an UPDATE.
 func (c *Claim) Instead(most int) (statements []string, ok bool) {
-	if c == nil || c.edited == nil {
+	if c.edited == nil {
 		return nil, false
 	}
 	pack(c.table.Into("REPLACE"), texts(c.edited), ", ", most, func(sql string, _, _ int) bool {

@@ -344,14 +344,14 @@ func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.
 // put runs a statement of a batch and sees to its claim, if it has one. It returns the rows that stay in doubt, which only Shared tables have.
 func put(ctx context.Context, conn *client.Conn, statement string, claim *move.Claim) (lost *move.Claim, err error) {
 	ok, err := conn.Exec(ctx, statement)
-	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) || err != nil && !misfit(err) {
+	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) {
 		return nil, err
 	}
 	whole, edits := claim.Instead(statementBytes)
-	switch {
-	case !edits && err != nil:
+	if err != nil && !(edits && misfit(err)) {
 		return nil, err
-	case !edits:
+	}
+	if !edits {
 		return contest(ctx, conn, claim)
 	}
 	for _, s := range whole {

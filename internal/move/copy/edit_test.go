@@ -36,6 +36,9 @@ var edited = []struct {
 	{"VARBINARY(9)", false, []string{"x'ff00'", "''"}},
 }
 
+// ballast makes a backlog of the transaction that it is in.
+const ballast = "UPDATE ballast SET v = REPEAT(RAND(), 20000)"
+
 // caughtUp follows all changes of the source, and returns by how many UPDATEs of rows that was done.
 func (b *bed) caughtUp(epoch uint64) (updates int, tables []*move.Table) {
 	b.t.Helper()
@@ -69,7 +72,7 @@ func TestEdits(t *testing.T) {
 			b.whole(epoch, func(p copy.Progress) bool { return p.Done })
 			step := func(what string, update bool, statements ...string) {
 				t.Helper()
-				b.run(b.from, slices.Concat([]string{"BEGIN", "UPDATE ballast SET v = REPEAT(RAND(), 20000)"}, statements, []string{"COMMIT"})...) // which makes it a backlog
+				b.run(b.from, slices.Concat([]string{"BEGIN", ballast}, statements, []string{"COMMIT"})...)
 				epoch++
 				updates, tables := b.caughtUp(epoch)
 				if b.equal(tables); t.Failed() || (updates > 0) != update {
@@ -107,6 +110,15 @@ func TestEdits(t *testing.T) {
 			step("a generated value would not fit", true, "UPDATE odd SET a = a + 1")
 			b.run(to, "ALTER TABLE wide.odd ADD UNIQUE KEY more (a)")
 			step("the target has another unique key", true, "UPDATE odd SET a = a + 1")
+
+			b.run(to, "ALTER TABLE wide.odd DROP KEY more, RENAME KEY one TO other")
+			b.run(b.from, "BEGIN", ballast, "UPDATE odd SET a = a + 1", "COMMIT")
+			epoch++
+			tried, tables := b.caughtUp(epoch)
+			b.run(to, "ALTER TABLE wide.odd RENAME KEY other TO one") // sums want the name
+			if b.equal(tables); tried == 0 {
+				t.Error("no UPDATE has met the key that has another name on the target")
+			}
 
 			b.run(to, "UPDATE wide.stamped SET b = 999 WHERE id = 7")
 			b.run(b.from, "UPDATE stamped SET a = a + 1")
