@@ -26,7 +26,7 @@ import (
 var ErrFilter = errors.New("the changes can't be given as they were asked for")
 
 const (
-	// valueBytes is what a value takes in memory besides its text.
+	// valueBytes is what a value takes in memory besides its text, and a row besides its values.
 	valueBytes = 80
 	// mostViews bounds how many descriptions of tables are remembered: they change with each DDL.
 	mostViews = 10_000
@@ -145,7 +145,7 @@ func (f *Filter) row(v *view, r *event.Row) (out *changev1.Row, size int, err er
 			return nil, 0, err
 		}
 	}
-	out = &changev1.Row{Values: make([]*changev1.Value, len(v.places))}
+	out, size = &changev1.Row{Values: make([]*changev1.Value, len(v.places))}, valueBytes
 	for i, at := range v.places {
 		val := &changev1.Value{}
 		if !r.Has(at) {

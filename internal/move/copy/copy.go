@@ -112,6 +112,8 @@ type Progress struct {
 	TableRows uint64 `json:"table_rows"`
 	// Since is that of Succeeds.
 	Since int64 `json:"since,omitempty"`
+	// Undecided belongs to the position, see feed.Config.
+	Undecided feed.Undecided `json:"undecided,omitempty"`
 	// Alterations are each target's own.
 	Alterations
 	// Changes were followed by this run. Committed is when the newest of them was, by the source's clock.
@@ -138,6 +140,8 @@ type copier struct {
 	into []*move.Table
 	// have is where each target was at the beginning: it has these changes.
 	have []gtid.Position
+	// undecided is what they had with that, all together.
+	undecided feed.Undecided
 	// alterations are those of each target.
 	alterations []Alterations
 	// partRows is how many rows the next part is to have.
@@ -186,7 +190,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	c.router = NewRouter(cfg.Tables, ranges)
 	c.tally = feed.NewTally(from)
-	if c.feed, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, ServerID: cfg.ServerID, Keep: c.router.Keep, Ahead: ahead, Hub: cfg.Hub, Undone: cfg.Undone}); err != nil {
+	if c.feed, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, Undecided: c.now.Undecided, ServerID: cfg.ServerID, Keep: c.router.Keep, Ahead: ahead, Hub: cfg.Hub, Undone: cfg.Undone}); err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
 	defer c.feed.Close()
@@ -242,10 +246,14 @@ func (c *copier) level(ctx context.Context) error {
 }
 
 // texts are a progress as each target keeps it.
-func (c *copier) texts(p Progress) ([]string, error) {
+func (c *copier) texts(all Progress) ([]string, error) {
 	out := make([]string, len(c.writers))
 	for i := range out {
+		p := all
 		p.Alterations = c.alterations[i]
+		if c.have[i].Known() { // it keeps its position, and what belongs to that
+			p.Undecided = p.Undecided.Union(c.undecided)
+		}
 		var err error
 		if out[i], err = p.text(); err != nil {
 			return nil, err
@@ -316,6 +324,8 @@ func (c *copier) take(ctx context.Context, source *client.Conn) (from gtid.Posit
 		if i == 0 || p.Part < c.now.Part {
 			c.now = p
 		}
+		c.undecided = c.undecided.Union(p.Undecided)
+		c.now.Undecided = c.undecided
 		// All of them follow one history, so that one is behind the other.
 		if i == 0 || gtid.Compare(at, from) == gtid.Behind {
 			from = at

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/apply"
 	"github.com/pelorusdb/pelorus/internal/move/copy"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/feed"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
@@ -231,6 +232,31 @@ func TestSplit(t *testing.T) {
 			})
 			if !errors.Is(err, errEnough) {
 				t.Fatalf("after %+v: %v", p, err)
+			}
+			b.right()
+		})
+	}
+}
+
+// TestPreparedElsewhere: a copy that was stopped between the halves of an XA transaction in another database goes on behind it; one in a copied table ends it.
+func TestPreparedElsewhere(t *testing.T) {
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			b := newBed(t, family)
+			other := b.dial(b.source)
+			b.run(other, "CREATE DATABASE elsewhere", "CREATE TABLE elsewhere.t (id INT PRIMARY KEY)")
+			for epoch, statements := range [][]string{
+				{"XA START 'x'", "INSERT INTO elsewhere.t VALUES (1)", "XA END 'x'", "XA PREPARE 'x'"},
+				{"XA COMMIT 'x'", "UPDATE shop.item SET name = 'behind' WHERE id < 9"},
+			} {
+				b.run(other, statements...)
+				if _, err := b.copy(uint64(epoch+1), reached(b.position())); !errors.Is(err, errEnough) {
+					t.Fatalf("behind %q: %v", statements, err)
+				}
+			}
+			b.run(other, "XA START 'x'", "DELETE FROM shop.item WHERE id < 9", "XA END 'x'", "XA PREPARE 'x'", "XA ROLLBACK 'x'")
+			if _, err := b.copy(3, reached(b.position())); !errors.Is(err, feed.ErrPrepared) {
+				t.Errorf("behind one in a copied table: %v", err)
 			}
 			b.right()
 		})

@@ -170,7 +170,7 @@ func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch, edi
 			c.tally.Add(txn.ID)
 		}
 		c.now.Changes += uint64(len(txn.Rows))
-		c.now.Committed = txn.Time
+		c.now.Committed, c.now.Undecided = txn.Time, txn.Undecided
 	}
 	return nil
 }

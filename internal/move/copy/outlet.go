@@ -47,6 +47,11 @@ func (c *copier) add(l *load, batches [][]*move.Batch, next Progress) error {
 		return err
 	}
 	next.Position = now
+	for i, at := range c.have {
+		if at.Known() && gtid.Compare(now, at) != gtid.Behind {
+			c.have[i] = gtid.Position{}
+		}
+	}
 	progress, err := c.texts(next)
 	if err != nil {
 		return err
@@ -55,11 +60,7 @@ func (c *copier) add(l *load, batches [][]*move.Batch, next Progress) error {
 	for i := range c.writers {
 		position := text
 		if c.have[i].Known() {
-			if gtid.Compare(now, c.have[i]) == gtid.Behind {
-				position = c.have[i].String()
-			} else {
-				c.have[i] = gtid.Position{}
-			}
+			position = c.have[i].String()
 		}
 		l.runs[i] = append(l.runs[i], apply.Run{Batches: batches[i], Position: position, Progress: progress[i]})
 	}

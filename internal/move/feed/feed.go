@@ -32,9 +32,6 @@ const (
 	mostSavepoints = 100_000
 )
 
-// ErrPrepared says that the stream has an XA transaction that was prepared: whether it is committed is decided later, perhaps after this reader has died.
-var ErrPrepared = errors.New("the stream has a prepared XA transaction, which can't be followed")
-
 // ErrRolledBack says that the stream has a transaction that was rolled back to a savepoint which it does not have.
 var ErrRolledBack = errors.New("the stream has changes that were rolled back to an unknown savepoint, which can't be followed")
 
@@ -62,6 +59,8 @@ type Txn[T any] struct {
 	Rows T
 	// Statements are changes of definitions, and whatever else is logged as text.
 	Statements []Statement
+	// Undecided is Config.Undecided for a feed that goes on behind it.
+	Undecided Undecided
 	// Size is about how much memory it takes, in bytes: its events as they came, and what Config.Keep says.
 	Size       int
 	savepoints []savepoint[T]
@@ -75,6 +74,9 @@ type Txn[T any] struct {
 	events int
 	undone []Undone
 	again  bool
+	// matters says why its end does, if rows or statements were kept in any part. name is that of an XA transaction, as Undecided has it; prepared says that it is known to end with XA PREPARE.
+	matters, name string
+	prepared      bool
 }
 
 // savepoint is what a transaction had when it was set.
@@ -100,11 +102,13 @@ type Config[T any] struct {
 	Dial func(ctx context.Context) (*client.Conn, error)
 	// From is what the reader has already; it must be known.
 	From gtid.Position
+	// Undecided is that of the last transaction before From. Without it the commit of an XA transaction that was prepared before ends the feed.
+	Undecided Undecided
 	// ServerID must be nobody else's; see dump.Config.
 	ServerID uint32
 	// Hub is that of the server, made by NewHub; nil if the feed is to share nothing with others.
 	Hub *dump.Hub
-	// Keep adds changed rows to what is kept of their transaction, and says how many bytes of memory these take. The event is valid only until it returns. What it was given must stay
+	// Keep adds changed rows to what is kept of their transaction, and says how many bytes of memory these take: 0 only if it has added none. The event is valid only until it returns. What it was given must stay
 	// as it is: where a transaction goes back to a savepoint, what was kept until then is used again. Appending to a slice does that.
 	Keep func(kept T, rows *event.Rows) (all T, size int, err error)
 	// Ahead bounds the memory for what is not taken yet, in bytes as Txn.Size has them; 32 MB if zero. A transaction that is larger comes in parts of about that size.
@@ -341,7 +345,7 @@ func (f *Feed[T]) reached(at event.Mark) {
 
 // run reads the stream until it ends.
 func (f *Feed[T]) run(stream *dump.Stream) error {
-	var now Txn[T]
+	now := Txn[T]{Undecided: f.cfg.Undecided}
 	for {
 		e, err := stream.Next()
 		if err != nil {
@@ -356,22 +360,14 @@ func (f *Feed[T]) run(stream *dump.Stream) error {
 				f.reached(at)
 			}
 		case *event.GTID:
-			now = f.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, Size: int(e.Size)})
+			now = f.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, Undecided: now.Undecided, Size: int(e.Size)})
 		case *event.MariaDBGTID:
-			if b.Prepared || b.Completed {
-				return ErrPrepared
-			}
-			now = f.begin(Txn[T]{ID: ID{Triple: b.GTID}, Size: int(e.Size), open: !b.Standalone})
+			now = f.begin(Txn[T]{ID: ID{Triple: b.GTID}, Undecided: now.Undecided, Size: int(e.Size), open: !b.Standalone, prepared: b.Prepared})
 		case *event.Rows:
-			all, size, err := f.cfg.Keep(now.Rows, b)
-			if err != nil {
+			if err := f.keep(&now, b); err != nil {
 				return err
 			}
-			if !now.leavesOut(now.events, now.events+1) {
-				now.Rows = all
-			}
-			now.events++
-			if now.Size += size; now.Size > f.cfg.Ahead { // what is left out counts too, so that the parts are the same when the stream is read again
+			if now.Size > f.cfg.Ahead {
 				part := now
 				part.More, part.Time, part.end = true, time.Unix(int64(e.Time), 0), at
 				if now = now.rest(); now.again {
@@ -383,7 +379,9 @@ func (f *Feed[T]) run(stream *dump.Stream) error {
 			}
 		case *event.XAPrepare:
 			if !b.OnePhase {
-				return ErrPrepared
+				if err := now.prepare(); err != nil {
+					return err
+				}
 			}
 			end = true
 		case *event.XID:
@@ -408,8 +406,28 @@ func (f *Feed[T]) run(stream *dump.Stream) error {
 			return err
 		}
 		f.reached(at)
-		now = Txn[T]{}
+		now = Txn[T]{Undecided: now.Undecided}
 	}
+}
+
+// keep adds an event with rows to a transaction.
+func (f *Feed[T]) keep(t *Txn[T], rows *event.Rows) error {
+	all, size, err := f.cfg.Keep(t.Rows, rows)
+	if err != nil {
+		return err
+	}
+	if !t.leavesOut(t.events, t.events+1) {
+		t.Rows = all
+	}
+	t.events++
+	t.Size += size // what is left out counts too, so that the parts are the same when the stream is read again
+	if size > 0 && t.matters == "" {
+		t.matters = "it changes table " + rows.Table.Name
+		if t.prepared { // before any part of it is handed on
+			return t.prepare()
+		}
+	}
+	return nil
 }
 
 // begin is a transaction of which nothing was read yet.
@@ -424,7 +442,7 @@ func (f *Feed[T]) begin(t Txn[T]) Txn[T] {
 
 // rest is the transaction behind a part.
 func (t *Txn[T]) rest() Txn[T] {
-	out := Txn[T]{ID: t.ID, open: t.open, cut: true, events: t.events, undone: t.undone, again: t.again}
+	out := Txn[T]{ID: t.ID, Undecided: t.Undecided, open: t.open, cut: true, events: t.events, undone: t.undone, again: t.again, matters: t.matters, prepared: t.prepared}
 	for _, s := range t.savepoints[max(0, len(t.savepoints)-mostSavepoints):] {
 		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, cut: true})
 	}
@@ -448,15 +466,13 @@ func (t *Txn[T]) statement(q *event.Query) (end bool, err error) {
 		t.savepoints = append(t.savepoints, savepoint[T]{name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events})
 		return false, nil
 	case "XA":
-		if does, _, _ := strings.Cut(strings.ToUpper(rest), " "); does == "COMMIT" || does == "ROLLBACK" { // it was prepared before the stream began
-			return false, ErrPrepared
-		}
-		return false, nil
+		return t.xa(rest)
 	case "COMMIT":
 		return true, nil
 	case "ROLLBACK":
 		return t.back(rest)
 	}
+	t.matters = "it is logged as statements"
 	session := *q
 	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
 	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})

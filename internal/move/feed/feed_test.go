@@ -24,6 +24,9 @@ type source struct {
 	t    *testing.T
 	fl   *flavor.Flavor
 	conn *client.Conn
+	// unwanted is a table of which feeds keep nothing; undecided is what they begin with.
+	unwanted  string
+	undecided feed.Undecided
 }
 
 func start(t *testing.T, s *servers.Server) *source {
@@ -86,9 +89,9 @@ func (s *source) open(from gtid.Position) *feed.Feed[[]string] { return s.openAh
 
 func (s *source) openAhead(from gtid.Position, ahead int, undone ...feed.Undone) *feed.Feed[[]string] {
 	s.t.Helper()
-	f, err := feed.Open(s.t.Context(), feed.Config[[]string]{Dial: s.connect, From: from, ServerID: 99, Ahead: ahead, Undone: undone, Keep: func(kept []string, rows *event.Rows) ([]string, int, error) {
+	f, err := feed.Open(s.t.Context(), feed.Config[[]string]{Dial: s.connect, From: from, Undecided: s.undecided, ServerID: 99, Ahead: ahead, Undone: undone, Keep: func(kept []string, rows *event.Rows) ([]string, int, error) {
 		before := len(kept)
-		for rows.Next() {
+		for rows.Table.Name != s.unwanted && rows.Next() {
 			if after := rows.After(); after != nil {
 				text, err := after.AppendText(nil, 0)
 				if err != nil {
@@ -295,6 +298,74 @@ func TestPreparedBefore(t *testing.T) {
 		if txns, err := f.Next(t.Context()); !errors.Is(err, feed.ErrPrepared) {
 			t.Errorf("%v came (%v)", txns, err)
 		}
+	})
+}
+
+// TestPreparedElsewhere: XA transactions that change nothing that is kept come without rows, also to a feed that goes on between their halves, and also if they come in parts.
+func TestPreparedElsewhere(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
+		s := start(t, server)
+		s.run("CREATE TABLE shop.elsewhere (id INT PRIMARY KEY, pad TEXT)")
+		s.unwanted = "elsewhere"
+		tally := feed.NewTally(s.position())
+		// readAll reads what there is with a new feed, which goes on where the last one has ended.
+		readAll := func(undecided int, want ...string) {
+			t.Helper()
+			from, err := tally.Position()
+			if err != nil {
+				t.Fatal(err)
+			}
+			f, end := s.openAhead(from, 10_000), s.position()
+			defer f.Close()
+			var got []string
+			for gtid.Compare(from, end) != gtid.Equal {
+				txns, err := f.Next(t.Context())
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, txn := range txns {
+					if got, s.undecided = append(got, txn.Rows...), txn.Undecided; !txn.More {
+						tally.Add(txn.ID)
+					}
+				}
+				if from, err = tally.Position(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if !slices.Equal(got, want) || len(s.undecided) != undecided {
+				t.Fatalf("%q came, and %d are undecided; want %q and %d", got, len(s.undecided), want, undecided)
+			}
+		}
+		// prepare gives a session of its own to each transaction, as MariaDB wants it.
+		prepare := func(name, statement string) *source {
+			other := &source{t: t, conn: s.dial()}
+			other.run("XA START "+name, statement, "XA END "+name, "XA PREPARE "+name)
+			return other
+		}
+		a := prepare("'a'", "INSERT INTO shop.elsewhere VALUES (1, '')")
+		b := prepare("'a', 'b c', 7", "INSERT INTO shop.elsewhere VALUES (2, REPEAT('x', 20000)), (3, REPEAT('y', 20000))")
+		readAll(2)
+		a.run("XA COMMIT 'a'")
+		s.run("INSERT INTO shop.item VALUES (1, 1)")
+		readAll(1, "1")
+		prepare("'c'", "INSERT INTO shop.elsewhere VALUES (4, '')").run("XA ROLLBACK 'c'")
+		s.run("XA START 'd'", "INSERT INTO shop.item VALUES (2, 1)", "XA END 'd'", "XA COMMIT 'd' ONE PHASE")
+		b.run("XA COMMIT 'a', 'b c', 7")
+		readAll(0, "2")
+
+		// One that matters ends a feed, also under a name that is taken for harmless; if it is rolled back, a feed that begins between its halves goes on.
+		a = prepare("'a'", "INSERT INTO shop.elsewhere VALUES (5, '')")
+		readAll(1)
+		a.run("XA COMMIT 'a'")
+		f := s.open(s.position())
+		a = prepare("'a'", "INSERT INTO shop.item VALUES (3, 1)")
+		if txns, err := f.Next(t.Context()); !errors.Is(err, feed.ErrPrepared) || !strings.Contains(err.Error(), "item") {
+			t.Errorf("%v came (%v)", txns, err)
+		}
+		f.Close()
+		tally, s.undecided = feed.NewTally(s.position()), nil
+		a.run("XA ROLLBACK 'a'")
+		readAll(0)
 	})
 }
 
