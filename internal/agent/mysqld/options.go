@@ -21,6 +21,9 @@ const (
 	// applierThreads is how many transactions a replica applies at once. Where none is free, MySQL's coordinator asks over and over and takes a
 	// processor for itself: with four, a third of a small machine at 200 commits per second. Each takes 11 MB.
 	applierThreads = 8
+	// fillFactor is how full the pages of an index are made when it is built, in percent: the sixteenth that InnoDB leaves free in a table's own pages. Full ones split at the first write,
+	// into halves that do not fit together again, which InnoDB then tries for each entry that it purges: that makes updates of an indexed column about a sixth dearer, on both families.
+	fillFactor = 93
 )
 
 // optionLines renders the options file. What only some releases know is marked "loose", so that others ignore it.
@@ -49,6 +52,7 @@ func (s *Server) optionLines(uid int) []string {
 		"default-storage-engine = InnoDB",
 		// Enough for commits of ordinary size; newer releases of MySQL would take 64 MB.
 		"innodb-log-buffer-size = 16777216",
+		fmt.Sprintf("innodb-fill-factor = %d", fillFactor),
 		// The binary log is the truth that replicas, streams and restores live on.
 		"log-bin = binlog",
 		"relay-log = relay",

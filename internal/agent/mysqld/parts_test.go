@@ -66,7 +66,7 @@ func TestOptionLines(t *testing.T) {
 		s.cfg.Extra = []string{"max-connections = 7"}
 		lines := s.optionLines(0)
 		text := strings.Join(lines, "\n")
-		common := []string{"sync_binlog=1", "innodb_flush_log_at_trx_commit=1", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "local-infile = ON", "user = root", "server-id = 101", "report-host = db1", "max-allowed-packet = 1073741824", "max-prepared-stmt-count = 1048576"}
+		common := []string{"sync_binlog=1", "innodb_flush_log_at_trx_commit=1", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "local-infile = ON", "user = root", "server-id = 101", "report-host = db1", "max-allowed-packet = 1073741824", "max-prepared-stmt-count = 1048576", "innodb-fill-factor = 93"}
 		for _, w := range append(common, c.want...) {
 			if !strings.Contains(text, w) {
 				t.Errorf("%s lacks %q:\n%s", c.version, w, text)
