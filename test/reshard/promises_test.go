@@ -234,7 +234,8 @@ func (w *world) waitsForReplica() {
 	agent.Config.Protocols.SetUnencryptedHTTP2(true)
 	agent.Start()
 	defer agent.Close()
-	alias := w.register(high, topov1.TabletType_TABLET_TYPE_REPLICA, agent.Listener.Addr().(*net.TCPAddr).Port)
+	port := agent.Listener.Addr().(*net.TCPAddr).Port
+	alias := w.register(high, topov1.TabletType_TABLET_TYPE_REPLICA, port)
 	w.node(func(ctx context.Context, r *run.Runner) {
 		_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
 		w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
@@ -244,7 +245,41 @@ func (w *world) waitsForReplica() {
 	})
 	must(w.t, w.topo.DeleteTablet(w.t.Context(), alias))
 	w.stream("the copy ends", (*tabletv1.StreamStatus).GetCopied)
+	alias = w.register(high, topov1.TabletType_TABLET_TYPE_REPLICA, port)
+	w.backlogWaits(alias)
+	must(w.t, w.topo.DeleteTablet(w.t.Context(), alias))
 	w.does(run.CancelOperation, nil)
+}
+
+// backlogWaits: old changes wait for a replica that lags, but not for ever, and not while an operation is under way.
+func (w *world) backlogWaits(alias string) {
+	const aMinuteAgo = "SET timestamp = UNIX_TIMESTAMP() - 60" // the log has the session's time
+	// A stream that begins anew has forgotten how replicas were, and how long it has waited.
+	anew := func() {
+		w.does(moves.Pause, nil)
+		w.stream("the stream ends", func(s *tabletv1.StreamStatus) bool { return s == nil })
+		w.does(moves.Resume, nil)
+	}
+	anew()
+	must(w.t, w.sql(one, aMinuteAgo, "INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 10"))
+	w.stream("the backlog waits", func(s *tabletv1.StreamStatus) bool { return strings.Contains(s.GetWaitsFor(), alias) })
+	w.await("it is written though the replica stays behind", func() error { return w.has("SELECT id FROM item", 5500) })
+
+	anew()
+	meanwhile := sync.OnceValue(func() error {
+		err := w.sql(one, aMinuteAgo, "DELETE FROM item WHERE id > 500")
+		w.stream("it is written", func(s *tabletv1.StreamStatus) bool {
+			if s.GetWaitsFor() != "" {
+				err = fmt.Errorf("the stream waits for %s", s.GetWaitsFor())
+			}
+			return w.has("SELECT id FROM item", 500) == nil
+		})
+		return err
+	})
+	why := w.operate(func(run.Point) error { _ = meanwhile(); return nil }, moves.Verify, nil) // its error is asked for below
+	if err := meanwhile(); why != "" || err != nil {
+		w.t.Errorf("a comparison says %q, and meanwhile: %v", why, err)
+	}
 }
 
 // accepts says whether applications can write on a shard.

@@ -55,8 +55,8 @@ func (s *stream) once(ctx context.Context) error {
 		Finish: func(ctx context.Context) error { return s.indexes(ctx, source) },
 	}
 	pacer := &pacer{stream: s, conn: source}
-	if cfg.Pace = pacer.pace; s.movement.GetFullSpeed() {
-		cfg.Pace = pacer.yield
+	if cfg.Pace, cfg.Backlog = pacer.pace, pacer.backlog; s.movement.GetFullSpeed() {
+		cfg.Pace, cfg.Backlog = pacer.yield, nil
 	}
 	defer func() {
 		for _, t := range cfg.Targets {

@@ -12,6 +12,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/pace"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -33,6 +34,7 @@ type pacer struct {
 	*stream
 	conn     *client.Conn
 	governor pace.Governor
+	arrears  pace.Backlog
 	// count and at are those of the last look at the source.
 	count uint64
 	at    time.Time
@@ -63,7 +65,7 @@ func (p *pacer) look(ctx context.Context) (took time.Duration, statements uint64
 
 // pace is for copy.Config.
 func (p *pacer) pace(ctx context.Context, quiet func()) error {
-	if err := cmp.Or(p.yield(ctx, quiet), p.replicas(ctx)); err != nil {
+	if err := cmp.Or(p.yield(ctx, quiet), p.replicas(ctx, func() bool { return true })); err != nil {
 		return err
 	}
 	first := p.at.IsZero()
@@ -154,15 +156,38 @@ func (p *pacer) copies(ctx context.Context, m *reshardv1.Movement, source *resha
 	})
 }
 
-// replicas waits while a replica of a target is too far behind.
-func (p *pacer) replicas(ctx context.Context) error {
-	for time.Since(p.asked) >= lagEvery {
+// backlog is for copy.Config too. The way back, whose legs are even, waits for nobody: it is to be ready at any moment.
+func (p *pacer) backlog(ctx context.Context, logged time.Time) error {
+	if p.movement.GetLeg()%2 == 0 {
+		return nil
+	}
+	until := p.arrears.Until(time.Now(), logged)
+	return p.replicas(ctx, func() bool { return time.Now().Before(until) && p.rests(ctx) })
+}
+
+// rests says that the workflow is known to be at rest. Else a switch or a comparison may be waiting for the stream, and applications for that.
+func (p *pacer) rests(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, lagTime)
+	defer cancel()
+	w, _, err := p.cfg.Topo.Workflow(ctx, p.movement.GetWorkflow())
+	return err == nil && w.GetState() == workflowv1.State_STATE_RESTING
+}
+
+// replicas waits while a replica of a target is too far behind, as long as it may.
+func (p *pacer) replicas(ctx context.Context, may func() bool) error {
+	waited := false
+	defer func() {
+		if waited {
+			p.told.waitsFor("")
+		}
+	}()
+	for time.Since(p.asked) >= lagEvery && may() {
 		who, lag := p.slowest(ctx)
 		if lag <= mostLag {
 			p.asked = time.Now()
-			p.told.waitsFor("")
 			return ctx.Err()
 		}
+		waited = true
 		p.told.waitsFor(fmt.Sprintf("the replica %s, which is %s behind", who, lag.Round(time.Second)))
 		if err := sleep(ctx, lagPause); err != nil {
 			return err

@@ -70,6 +70,8 @@ func (c *copier) follow(ctx context.Context) error {
 	backlog := !few(txns)
 	if !backlog {
 		c.gathered = time.Now().Add(gather)
+	} else if err := c.holdUp(ctx, txns); err != nil {
+		return err
 	}
 	l := c.newLoad()
 	for _, run := range c.runs(txns) {
@@ -82,6 +84,18 @@ func (c *copier) follow(ctx context.Context) error {
 		}
 	}
 	return c.hand(ctx, l)
+}
+
+// holdUp tells Config.Backlog of transactions, unless those that change the copied tables are few.
+func (c *copier) holdUp(ctx context.Context, txns []feed.Txn[[]Change]) error {
+	if c.Backlog == nil || c.within {
+		return nil
+	}
+	own := slices.DeleteFunc(slices.Clone(txns), func(t feed.Txn[[]Change]) bool { return len(t.Rows) == 0 })
+	if len(own) == 0 || few(own) {
+		return nil
+	}
+	return c.Backlog(ctx, own[0].Time)
 }
 
 // few says that transactions are no backlog: they are whole, and would not fill the memory if many times as much came.

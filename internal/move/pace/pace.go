@@ -1,5 +1,5 @@
 // Package pace says how long a copy leaves a server to its other work: so long that this keeps most of the speed that it has without the copy. It takes that speed from what the
-// server does while the copy rests, which it does now and then for that alone.
+// server does while the copy rests, which it does now and then for that alone. It also says how long a backlog of changes may be held up.
 //
 // It knows no server and no clock.
 package pace
