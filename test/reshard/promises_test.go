@@ -262,7 +262,13 @@ func (w *world) backlogWaits(alias string) {
 	}
 	anew()
 	must(w.t, w.sql(one, aMinuteAgo, "INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 10"))
-	w.stream("the backlog waits", func(s *tabletv1.StreamStatus) bool { return strings.Contains(s.GetWaitsFor(), alias) })
+	w.stream("the backlog waits", func(s *tabletv1.StreamStatus) bool {
+		waits := strings.Contains(s.GetWaitsFor(), alias)
+		if waits && !s.GetCopied() {
+			w.t.Fatalf("it seems to copy again: %v", s)
+		}
+		return waits
+	})
 	w.await("it is written though the replica stays behind", func() error { return w.has("SELECT id FROM item", 5500) })
 
 	anew()

@@ -14,6 +14,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copy"
 	"github.com/pelorusdb/pelorus/internal/move/pace"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 
@@ -157,10 +158,11 @@ func (p *pacer) copies(ctx context.Context, m *reshardv1.Movement, source *resha
 }
 
 // backlog is for copy.Config too. The way back, whose legs are even, waits for nobody: it is to be ready at any moment.
-func (p *pacer) backlog(ctx context.Context, logged time.Time) error {
+func (p *pacer) backlog(ctx context.Context, before copy.Progress, logged time.Time) error {
 	if p.movement.GetLeg()%2 == 0 {
 		return nil
 	}
+	p.told.resumes(before)
 	until := p.arrears.Until(time.Now(), logged)
 	return p.replicas(ctx, func() bool { return time.Now().Before(until) && p.rests(ctx) })
 }

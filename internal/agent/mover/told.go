@@ -67,6 +67,15 @@ func (t *told) goes(p copy.Progress) error {
 	return nil
 }
 
+// resumes notes where a stream was taken up that has written nothing since: else it would seem to copy from the beginning.
+func (t *told) resumes(p copy.Progress) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.now.Part == 0 && !t.now.Copied {
+		t.now = p
+	}
+}
+
 // waitsFor notes what the stream waits for; "" is nobody.
 func (t *told) waitsFor(whom string) {
 	t.mu.Lock()

@@ -93,8 +93,8 @@ type Config struct {
 	Finish func(ctx context.Context) error
 	// Pace is called before the first part and after each, and may wait. quiet returns once the copy neither reads nor writes. nil is never to wait.
 	Pace func(ctx context.Context, quiet func()) error
-	// Backlog is called before many changes are written at once, with the time that the log has for the first of them, and may wait: no transaction is left open for it. nil is never to wait.
-	Backlog func(ctx context.Context, logged time.Time) error
+	// Backlog is called before many changes are written at once, with the progress before them and the time that the log has for the first, and may wait: no transaction is left open for it. nil is never to wait.
+	Backlog func(ctx context.Context, before Progress, logged time.Time) error
 	// Told is called after each part and each batch of changes; nil for nobody. An error ends the copy.
 	Told func(Progress) error
 }

@@ -95,7 +95,7 @@ func (c *copier) holdUp(ctx context.Context, txns []feed.Txn[[]Change]) error {
 	if len(own) == 0 || few(own) {
 		return nil
 	}
-	return c.Backlog(ctx, own[0].Time)
+	return c.Backlog(ctx, c.now, own[0].Time)
 }
 
 // few says that transactions are no backlog: they are whole, and would not fill the memory if many times as much came.
