@@ -418,12 +418,10 @@ func (a *Agent) unheld(ctx context.Context, f func(context.Context, *repl.Repl) 
 
 // pause waits and says whether to go on.
 func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
 	case <-ctx.Done():
 		return false
-	case <-t.C:
+	case <-time.After(d):
 		return true
 	}
 }

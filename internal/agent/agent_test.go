@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -383,6 +384,62 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			}
 			b.wait("its server to be down", func(st *tabletv1.FullStatus) bool { return !writable(st) })
 			b.wait("it to open again", writable)
+		})
+	}
+}
+
+// TestLockedSuccessor: a new primary whose applier waits for somebody's lock says so, nobody is advised to throw the former one away, and all
+// heals when the lock is gone.
+func TestLockedSuccessor(t *testing.T) {
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			t.Parallel()
+			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+			b, ctx := s.tablets[1], t.Context()
+			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
+			err := b.dba(s.creds).Session(ctx, func(lock *dba.Conn) error {
+				if err := lock.Exec(ctx, "LOCK TABLES shop.t READ"); err != nil {
+					return err
+				}
+				s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)") // no applier begins the second beside the first
+				ended, err := a.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
+				if err != nil {
+					return err
+				}
+				b.wait("it to have received all", func(st *tabletv1.FullStatus) bool {
+					return st.GetReplication().GetReceived() == ended.Msg.GetPosition()
+				})
+				s.setPrimary(2, b.cfg.Alias)
+				b.wait("it to say what it waits for", func(st *tabletv1.FullStatus) bool {
+					return st.GetReplication().GetApplierBlocked() && strings.Contains(st.GetFenceReason(), "not through yet")
+				})
+				st := a.wait("it to say why it does not follow", func(st *tabletv1.FullStatus) bool { return strings.Contains(st.GetServer().GetLastError(), "refused") })
+				if why := st.GetServer().GetLastError(); !strings.Contains(why, "nothing is to be done here") {
+					t.Errorf("the former primary says: %s", why)
+				}
+				soon, cancel := context.WithTimeout(ctx, 15*time.Second) // half of what an attempt to open may take
+				defer cancel()
+				next, err := b.client.Demote(soon, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
+				if err != nil || next.Msg.GetPosition() != ended.Msg.GetPosition() {
+					t.Errorf("its reign ends at %v, %v; it has received %s", next, err, ended.Msg.GetPosition())
+				}
+				if err := lock.Exec(ctx, "UNLOCK TABLES"); err != nil {
+					return err
+				}
+				_, err = b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)}))
+				if connect.CodeOf(err) == connect.CodeDeadlineExceeded { // the agent goes on
+					return nil
+				}
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b.wait("it to open", writable)
+			if n := s.count(b); n != "2" {
+				t.Errorf("it opened with %s rows", n)
+			}
+			a.wait("it to follow", replicating(b, true))
 		})
 	}
 }

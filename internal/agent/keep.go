@@ -31,8 +31,7 @@ func (a *Agent) keep(ctx context.Context) {
 	ticker := time.NewTicker(a.cfg.KeepInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		err := a.keepOnce(ctx, &r)
-		a.note(ctx, err)
+		a.note(ctx, a.keepOnce(ctx, &r))
 		select {
 		case <-ctx.Done():
 		case <-a.wake:
@@ -49,10 +48,7 @@ func (a *Agent) note(ctx context.Context, err error) {
 	}
 	a.mu.Lock()
 	changed := a.lastError != text
-	a.lastError = text
-	if err != nil {
-		a.ready = false
-	}
+	a.lastError, a.ready = text, a.ready && err == nil
 	a.mu.Unlock()
 	if changed && ctx.Err() == nil {
 		if err != nil {
@@ -335,7 +331,12 @@ func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty) error {
 	}
 	a.lease.Seek(d.term, open)
 	if !open {
-		if err := rp.Quiesce(ctx); err != nil { // the lease comes meanwhile
+		if err := rp.Prepare(ctx); err != nil { // the lease comes meanwhile
+			a.setFence(err.Error())
+			a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
+			if errors.Is(err, repl.ErrTimeout) { // its next turn comes after the operations that wait
+				a.look()
+			}
 			return err
 		}
 	}

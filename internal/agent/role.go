@@ -65,8 +65,7 @@ func decide(alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s mem
 			return d
 		}
 		d.task, d.semiSync = taskReign, durability.SemiSync(keyspace, view.Tablets, alias)
-		d.never = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE
-		d.closed = idle(shard)
+		d.never, d.closed = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE, idle(shard)
 		return d
 	}
 	source, ok := view.Tablets[d.primary]

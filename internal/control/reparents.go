@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/apierror"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/ledger"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -137,7 +138,7 @@ func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, want wish) (*t
 // reparentError says why a reparent did not come to its end as wanted.
 func reparentError(w *workflowv1.Workflow) error {
 	op, facts := w.GetOperation(), workflow.Facts(w.GetFacts())
-	if why, known := facts.Text(reparent.Unopened); known && w.GetState() == workflowv1.State_STATE_DONE {
+	if why, known := facts.Text(recovery.Unopened); known && w.GetState() == workflowv1.State_STATE_DONE {
 		return connect.NewError(connect.CodeUnavailable, errors.New(why))
 	}
 	switch w.GetState() {

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -319,15 +320,7 @@ func (cl *cluster) catchesUp(lost, to, ahead string) {
 	}); err != nil {
 		cl.t.Fatal(err)
 	}
-	dialer := fleet.NewDialer()
-	defer dialer.Close()
-	rec, _, err := tp.TabletByAlias(ctx, to)
-	if err != nil {
-		cl.t.Fatal(err)
-	}
-	if _, err := dialer.Agent(rec).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(3)})); err != nil {
-		cl.t.Fatal(err)
-	}
+	cl.stopReceiver(to, 3)
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
@@ -344,5 +337,70 @@ func (cl *cluster) catchesUp(lost, to, ahead string) {
 	cl.report("emergency reparent with a detour", time.Now(), resp.Msg.GetSteps(), nil)
 	if got := cl.count(to); resp.Msg.GetShard().GetPrimary() != to || got != "6" {
 		cl.t.Errorf("%s reigns and has %s rows, want %s and 6", resp.Msg.GetShard().GetPrimary(), got, to)
+	}
+}
+
+// TestLockedSuccessor: a new primary that somebody's lock keeps from applying what it alone has acknowledged is not replaced by one that lacks it.
+func TestLockedSuccessor(t *testing.T) {
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			t.Parallel()
+			cl, ctx := start(t, family), t.Context()
+			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			cl.first()
+			cl.await("the table", func() bool { return cl.count(b) == "0" })
+			lock, err := cl.dial(ctx, b, cl.creds.DBA, "shop")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer lock.Close()
+			if _, err := lock.Exec(ctx, "LOCK TABLES t READ"); err != nil {
+				t.Fatal(err)
+			}
+			if err := cl.exec(a, "INSERT INTO t VALUES (1)"); err != nil {
+				t.Fatal(err)
+			}
+			cl.await("more on "+c+" than "+b+" has applied", func() bool { return cl.count(c) == "1" })
+			cl.stopReceiver(c, 1)
+			if err := cl.exec(a, "INSERT INTO t VALUES (2)"); err != nil {
+				t.Fatal(err)
+			}
+			cl.stopAgent(a)
+			cl.killServer(a)
+			replace := func() error {
+				_, err := cl.shards.ReparentEmergency(ctx, connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+				return err
+			}
+			if err := replace(); err == nil || !strings.Contains(err.Error(), "waits for a lock") {
+				t.Fatalf("the reparent ends with %v", err)
+			}
+			if err := replace(); err == nil || !strings.Contains(err.Error(), "taken back") {
+				t.Fatalf("the next one ends with %v; %s has %s of 2 rows", err, c, cl.count(c))
+			}
+			cl.await("the status to say what is in the way", func() bool {
+				resp, err := cl.cluster.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
+				return err == nil && strings.Contains(resp.Msg.String(), "waits for a lock")
+			})
+			lock.Close()
+			cl.await("the new primary to take writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil })
+			cl.await("all rows", func() bool { return cl.count(b) == "3" && cl.count(c) == "3" })
+		})
+	}
+}
+
+// stopReceiver lets a replica receive nothing more in a term.
+func (cl *cluster) stopReceiver(alias string, term uint64) {
+	cl.t.Helper()
+	dialer := fleet.NewDialer()
+	defer dialer.Close()
+	rec, _, err := topo.New(cl.store).TabletByAlias(cl.t.Context(), alias)
+	if err != nil {
+		cl.t.Fatal(err)
+	}
+	if _, err := dialer.Agent(rec).StopReceiver(cl.t.Context(), connect.NewRequest(&tabletv1.StopReceiverRequest{Term: &term})); err != nil {
+		cl.t.Fatal(err)
 	}
 }

@@ -58,6 +58,13 @@ func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 			}
 		}
 		at = s.executed()
+		if text := s.receivedText(); s.source != nil && text != nil { // it has not applied all before its reign
+			received, err := gtid.Parse(a.w.family(), *text)
+			if err == nil {
+				at, err = at.Union(received)
+			}
+			return err
+		}
 		return nil
 	})
 	return at, err

@@ -17,6 +17,8 @@ import (
 const (
 	// fenceTime bounds the fence of a healthy primary, which takes milliseconds.
 	fenceTime = 10 * time.Second
+	// applyTurn is how long Prepare waits for the applier.
+	applyTurn = 2 * time.Second
 )
 
 // Reign is what a primary needs to know of its reign.
@@ -87,7 +89,7 @@ func (r *Repl) Promote(ctx context.Context, reign Reign) (position string, err e
 	if last > reign.Term {
 		return "", fmt.Errorf("the server has seen the reign of term %d, so it cannot be promoted for term %d: %w", last, reign.Term, ErrRefused)
 	}
-	if _, err := r.quiesce(ctx); err != nil {
+	if _, err := r.quiesce(ctx, nil); err != nil {
 		return "", err
 	}
 	if reign.SemiSync {
@@ -139,16 +141,22 @@ func (r *Repl) letReignPass(ctx context.Context, now sides) (sides, error) {
 }
 
 // Quiesce lets a server that is closed, and is to be promoted, receive nothing more and apply all that it has received.
-func (r *Repl) Quiesce(ctx context.Context) error {
+func (r *Repl) Quiesce(ctx context.Context) error { return r.quiesceClosed(ctx, nil) }
+
+// Prepare is Quiesce for who asks again and again: it fails with ErrTimeout if the applier needs more than two seconds. That may be held up
+// for hours, and meanwhile other operations must get their turn, such as the demotion that lets another server reign.
+func (r *Repl) Prepare(ctx context.Context) error { return r.quiesceClosed(ctx, time.After(applyTurn)) }
+
+func (r *Repl) quiesceClosed(ctx context.Context, enough <-chan time.Time) error {
 	st, err := r.state(ctx)
 	if err != nil || !closed(st) {
 		return err
 	}
-	_, err = r.quiesce(ctx)
+	_, err = r.quiesce(ctx, enough)
 	return err
 }
 
-func (r *Repl) quiesce(ctx context.Context) (configured bool, err error) {
+func (r *Repl) quiesce(ctx context.Context, enough <-chan time.Time) (configured bool, err error) {
 	rs, configured, err := r.status(ctx)
 	if err != nil || !configured {
 		return configured, err
@@ -165,7 +173,7 @@ func (r *Repl) quiesce(ctx context.Context) (configured bool, err error) {
 			return true, fmt.Errorf("stop the receiver: %w", err)
 		}
 	}
-	if err := r.waitApplied(ctx); err != nil {
+	if err := r.waitApplied(ctx, enough); err != nil {
 		return true, fmt.Errorf("apply what was received before the promotion: %w", err)
 	}
 	return true, nil
@@ -183,7 +191,7 @@ func (r *Repl) resume(ctx context.Context, rs flavor.ReplicaStatus) error {
 // ForgetSource makes a promoted server one without a source. It takes longer than the rest of a promotion, so it is done when the
 // server is open.
 func (r *Repl) ForgetSource(ctx context.Context) error {
-	configured, err := r.quiesce(ctx)
+	configured, err := r.quiesce(ctx, nil)
 	if err == nil {
 		err = r.owe("") // who reigns lacks nothing that counts
 	}
@@ -275,14 +283,16 @@ func (r *Repl) Cut(ctx context.Context, db *dba.DB) error {
 // the server is read-only. If commits wait for an acknowledgement that does not come, it fails with ErrTimeout, and
 // the server is left without clients, but not read-only.
 //
-// The position has with it what the server was to apply before it opened, and may have lost.
+// The position has with it what the server was to apply before it opened, whether it still has that or has lost it: it may be the only one
+// that has acknowledged it.
 func (r *Repl) Demote(ctx context.Context, drain time.Duration) (Demoted, error) {
 	var out Demoted
 	st, err := r.state(ctx)
 	if err != nil {
 		return out, err
 	}
-	if !closed(st) {
+	open := !closed(st)
+	if open {
 		wait := gentleTime
 		if drain > 0 {
 			wait = patientTime
@@ -309,7 +319,36 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (Demoted, error)
 		return out, errors.New("the server does not say its position")
 	}
 	out.Position, out.PreparedXA = r.owing(*st.Executed), len(xa.Rows)
-	return out, nil
+	if !open { // one that has opened had applied all, and writes are being held
+		out.Position, err = r.withReceived(ctx, out.Position)
+	}
+	return out, err
+}
+
+// withReceived adds to a position what the server has received as a replica.
+func (r *Repl) withReceived(ctx context.Context, position string) (string, error) {
+	has, err := r.progress(ctx)
+	if errors.Is(err, ErrRefused) { // it has several sources, so it was not chosen for what it has received
+		return position, nil
+	}
+	if err != nil {
+		return "", err
+	}
+	if has.Received == nil {
+		if r.fl.Has(flavor.KeepsReceived) {
+			return "", errors.New("the server does not say what it has received")
+		}
+		return position, nil // it was restarted: what it had is owed
+	}
+	own, err := gtid.Parse(r.fl.Family(), position)
+	received, cause := gtid.Parse(r.fl.Family(), *has.Received)
+	if err = errors.Join(err, cause); err == nil {
+		own, err = own.Union(received)
+	}
+	if err != nil {
+		return "", fmt.Errorf("add what was received to the position: %w", err)
+	}
+	return own.String(), nil
 }
 
 // drain waits until the transactions of applications that are open now have ended, or the time is over: then they are cut off all the

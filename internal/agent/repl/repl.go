@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -372,7 +373,7 @@ func (r *Repl) detach(ctx context.Context, rs flavor.ReplicaStatus, configured b
 	if applies {
 		waiting, cancel := context.WithTimeout(ctx, applyTime)
 		defer cancel()
-		if err := r.waitApplied(waiting); err != nil && (src.Aside || ctx.Err() != nil) {
+		if err := r.waitApplied(waiting, nil); err != nil && (src.Aside || ctx.Err() != nil) {
 			return err
 		} else if err != nil {
 			check = r.checkReceived // the rest is thrown away, so the source must have it
@@ -451,9 +452,27 @@ func (r *Repl) checkHistory(ctx context.Context, has string, src Source) error {
 		}
 		// The last look is not cut short by the deadline, so that the error says what is in the way.
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*lookTime || sleep(ctx, pause) != nil {
-			return fmt.Errorf("the server has transactions that %s lacks: %s; save them if they matter, then make the server anew from a copy: %w", addr, extra, ErrRefused)
+			return r.lacking(ctx, source, addr, own, extra)
 		}
 	}
+}
+
+// lacking is the refusal of a source that has not executed extra. To throw this server's data away is advised only if the source is known not
+// to have received that either.
+func (r *Repl) lacking(ctx context.Context, source *dba.DB, addr string, own gtid.Position, extra string) error {
+	comes := fact.Unknown
+	if has, err := (&Repl{db: source, fl: r.fl}).progress(ctx); err == nil && has.Received != nil {
+		if received, err := gtid.Parse(r.fl.Family(), *has.Received); err == nil {
+			comes = received.Contains(own)
+		}
+	}
+	switch comes {
+	case fact.True:
+		return fmt.Errorf("%s has received and not yet applied %s; nothing is to be done here, this server follows when it has: %w", addr, extra, ErrRefused)
+	case fact.False:
+		return fmt.Errorf("the server has transactions that %s lacks: %s; save them if they matter, then make the server anew from a copy: %w", addr, extra, ErrRefused)
+	}
+	return fmt.Errorf("%s has not executed %s, and does not say whether it had received that; keep this server's data until that one reigns, they may be needed: %w", addr, extra, ErrRefused)
 }
 
 // extra is what the own position has and the source lacks.
@@ -483,8 +502,9 @@ func (r *Repl) extra(ctx context.Context, own gtid.Position, source *dba.DB) (st
 	return diff.String(), nil
 }
 
-// waitApplied waits until all that was received is applied; the receiver must have been stopped.
-func (r *Repl) waitApplied(ctx context.Context) error {
+// waitApplied waits until all that was received is applied; the receiver must have been stopped. It gives up when enough, which may be nil,
+// delivers: unlike the end of ctx that cuts no statement short.
+func (r *Repl) waitApplied(ctx context.Context, enough <-chan time.Time) error {
 	for {
 		rs, configured, err := r.status(ctx)
 		if err != nil || !configured {
@@ -497,6 +517,11 @@ func (r *Repl) waitApplied(ctx context.Context) error {
 		}
 		if done || err != nil {
 			return err
+		}
+		select {
+		case <-enough:
+			return fmt.Errorf("the applier is not through yet: received %s, applied %s: %w", text(rs.Received), text(rs.Applied), ErrTimeout)
+		default:
 		}
 		if err := sleep(ctx, poll); err != nil {
 			return fmt.Errorf("received %s, applied %s: %w", text(rs.Received), text(rs.Applied), err)

@@ -112,6 +112,9 @@ func (b *bed) put(t *testing.T, id, shard string, state workflowv1.State, began,
 	if state == workflowv1.State_STATE_FAILED {
 		w.Operation = &workflowv1.Operation{Error: proto.String("no replica answers")}
 	}
+	if state == workflowv1.State_STATE_DONE {
+		w.Facts = workflow.Facts{recovery.Unopened: workflow.Text("it is not open")}
+	}
 	var err error
 	if workflow.Final(state) {
 		err = b.Topo.AddFinishedWorkflow(t.Context(), w)
@@ -176,6 +179,9 @@ func TestListRecoveries(t *testing.T) {
 	}
 	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Cleared == nil || r.GetCleared() || r.GetNode() != "c2" {
 		t.Errorf("failed: %v", r)
+	}
+	if r := byID["shop.a"]; r.GetReason() != "it is not open" {
+		t.Errorf("done, with a primary that is closed: %v", r)
 	}
 	if r := byID["shop.d"]; r.EndedAt != nil || r.Reason != nil {
 		t.Errorf("under way: %v", r)

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -130,13 +131,15 @@ func summary(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, decided *orchv1.Po
 	if workflow.Final(w.GetState()) {
 		r.EndedAt = w.UpdatedAt
 	}
-	switch {
+	switch closed, unopened := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); {
 	case w.GetWaitingFor() != "":
 		r.Reason = w.WaitingFor
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
 		r.Reason = proto.String(w.GetEvidence().GetDecision())
 	case w.GetOperation().GetError() != "":
 		r.Reason = proto.String(w.GetOperation().GetError())
+	case unopened:
+		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
 		r.Cleared = proto.Bool(policy.Cleared(decided, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))

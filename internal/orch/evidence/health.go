@@ -8,6 +8,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
@@ -127,13 +128,17 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 
 func (s *Summary) primary(status *tabletv1.FullStatus) {
 	server := status.GetServer()
+	if why := Unapplied(status); why != "" {
+		s.add(Down, "%s", why)
+		return
+	}
 	if status.GetFenced() {
 		s.add(Down, "the primary is fenced%s", detail(status.GetFenceReason()))
 		return
 	}
 	switch truth(server, func(v *tabletv1.ServerStatus) *bool { return v.ReadOnly }) {
 	case fact.True:
-		s.add(Down, "the primary is read-only")
+		s.add(Down, "the primary is read-only%s", detail(server.GetLastError()))
 	case fact.Unknown:
 		s.add(Unknown, "whether the primary takes writes is not reported")
 	}
@@ -148,6 +153,31 @@ func (s *Summary) primary(status *tabletv1.FullStatus) {
 	case fact.Unknown:
 		s.add(Unknown, "whether the primary has a replication source is not reported")
 	}
+}
+
+// Unapplied says what a tablet that is to reign waits for, and what a person can do, if it is known to be closed and at work on what it
+// had received as a replica. Else it is empty.
+func Unapplied(status *tabletv1.FullStatus) string {
+	rep, family := status.GetReplication(), families[status.GetServer().GetFlavor()]
+	if !status.GetServer().GetReadOnly() || rep.GetReceiver() != "No" || rep.GetApplier() != "Yes" || rep.Received == nil || rep.Applied == nil {
+		return ""
+	}
+	if status.GetOwnType() == topov1.TabletType_TABLET_TYPE_SPARE { // it was demoted
+		return ""
+	}
+	received, errReceived := gtid.Parse(family, rep.GetReceived())
+	applied, errApplied := gtid.Parse(family, rep.GetApplied())
+	if errReceived != nil || errApplied != nil || applied.Contains(received) != fact.False {
+		return ""
+	}
+	const opens = "the primary opens when it has applied all that it has received"
+	switch delay := rep.GetDelay().AsDuration(); {
+	case rep.GetApplierBlocked():
+		return opens + ", and its applier waits for a lock, such as a backup's: end the session that holds it (SHOW PROCESSLIST)"
+	case delay > 0:
+		return fmt.Sprintf("%s, which it holds back for %v on purpose", opens, delay)
+	}
+	return opens
 }
 
 func (s *Summary) replica(status *tabletv1.FullStatus) {

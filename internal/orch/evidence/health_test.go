@@ -49,6 +49,9 @@ func TestTablet(t *testing.T) {
 		{"no server at all", "a-2", func(s *tabletv1.FullStatus) { s.Server = nil }, evidence.Unknown, "not reported"},
 		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = proto.Bool(true) }, evidence.Down, "fenced"},
 		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(true) }, evidence.Down, "read-only"},
+		{"read-only primary, and why", "a-1", func(s *tabletv1.FullStatus) {
+			s.Server.ReadOnly, s.Server.LastError = proto.Bool(true), proto.String("no room")
+		}, evidence.Down, "read-only: no room"},
 		{"primary, unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "not reported"},
 		{"primary follows", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) }, evidence.Degraded, "source"},
 		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, evidence.Degraded, "takes writes"},
@@ -73,6 +76,36 @@ func TestTablet(t *testing.T) {
 	for _, tt := range tests {
 		got := evidence.TabletHealth(observation(tt.alias, tt.change), shard, now)
 		if got.Health != tt.want || !strings.Contains(strings.Join(got.Reasons, "; "), tt.reason) {
+			t.Errorf("%s: %s, %v", tt.name, got.Health, got.Reasons)
+		}
+	}
+}
+
+func TestUnapplied(t *testing.T) {
+	const opens = "the primary opens when it has applied all that it has received"
+	for _, tt := range []struct {
+		name   string
+		change func(*tabletv1.FullStatus)
+		want   string // how the reason ends
+	}{
+		{"at work", func(*tabletv1.FullStatus) {}, opens},
+		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) }, "(SHOW PROCESSLIST)"},
+		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) }, "for 1h0m0s on purpose"},
+		{"through", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received }, "fenced: why"},
+		{"demoted", func(s *tabletv1.FullStatus) { s.OwnType = topov1.TabletType_TABLET_TYPE_SPARE.Enum() }, "fenced: why"},
+		{"it still receives", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") }, "fenced: why"},
+		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, "fenced: why"},
+		{"applied is not reported", func(s *tabletv1.FullStatus) { s.Replication.Applied = nil }, "fenced: why"},
+		{"the family is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: why"},
+	} {
+		got := evidence.TabletHealth(observation("a-1", func(s *tabletv1.FullStatus) {
+			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("why"), proto.Bool(true), proto.String("mariadb")
+			s.Replication = &tabletv1.ReplicationStatus{
+				Receiver: proto.String("No"), Applier: proto.String("Yes"), Received: proto.String("0-1-9"), Applied: proto.String("0-1-5"),
+			}
+			tt.change(s)
+		}), shard, now)
+		if got.Health != evidence.Down || len(got.Reasons) != 1 || !strings.HasSuffix(got.Reasons[0], tt.want) {
 			t.Errorf("%s: %s, %v", tt.name, got.Health, got.Reasons)
 		}
 	}

@@ -105,7 +105,6 @@ func parsed[T any](text fact.Fact[string], parse func(string) (T, error)) fact.F
 // Position is the server's whole position.
 func (t *Tablet) Position() fact.Fact[gtid.Position] {
 	name, known := t.Status.Server.Flavor.Get()
-	families := map[string]gtid.Family{"mysql": gtid.MySQL, "mariadb": gtid.MariaDB}
 	if !known || families[name] == gtid.NoFamily {
 		return fact.Missing[gtid.Position](fact.NeverReported, "the server's family is not known")
 	}
@@ -215,3 +214,6 @@ func foreignRuns(runs []gtid.Run, id uint32) string {
 	}
 	return strings.Join(out, ",")
 }
+
+// families are those of positions, by the flavor that a server reports.
+var families = map[string]gtid.Family{"mysql": gtid.MySQL, "mariadb": gtid.MariaDB}

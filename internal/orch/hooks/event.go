@@ -8,6 +8,7 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -78,6 +79,9 @@ func ended(w *workflowv1.Workflow) (Event, bool) {
 	}
 	e.Workflow, e.Cure, e.Title, e.By = w.GetId(), w.GetKind(), w.GetTitle(), w.GetCreatedBy()
 	e.State, e.Error = workflow.StateWord(w.GetState()), w.GetOperation().GetError()
+	if why, unopened := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); unopened && e.Error == "" {
+		e.Error = why
+	}
 	if w.GetWaitingFor() != "" {
 		e.Error = w.GetWaitingFor()
 	}

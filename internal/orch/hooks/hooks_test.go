@@ -22,6 +22,8 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -264,6 +266,18 @@ func TestOtherWorkflowsAreNotTold(t *testing.T) {
 	h.Rested(t.Context(), &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum()})
 	if n := len(h.all[0].queue); n != 0 || h.count(t, "a", After, "failed") != 0 {
 		t.Errorf("%d events are waiting", n)
+	}
+}
+
+// TestUnopenedIsTold: who hears that a failover is done also hears that its primary takes no writes.
+func TestUnopenedIsTold(t *testing.T) {
+	spec, err := anypb.New(request().Spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum(), Spec: spec, Facts: workflow.Facts{recovery.Unopened: workflow.Text("it is not open")}}
+	if e, ok := ended(w); !ok || e.Moment != After || e.Error != "it is not open" {
+		t.Errorf("it is told as %+v", e)
 	}
 }
 

@@ -228,6 +228,9 @@ func Open(status *tabletv1.FullStatus, term uint64) fact.Truth {
 // Needless is the fact under which an emergency reparent leaves why it has replaced nobody: that is no failure, and forbids no other one.
 const Needless = "needless"
 
+// Unopened is the fact under which a reparent that is done leaves why the new primary did not open while it was waited for, though it reigns.
+const Unopened = "unopened"
+
 // Unheard is the fact under which an emergency reparent that fails leaves the replicas that did not answer it; see Past.
 const Unheard = "unheard"
 

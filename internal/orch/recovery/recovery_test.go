@@ -127,6 +127,33 @@ func TestEmergencyChoice(t *testing.T) {
 	}
 }
 
+// TestUnbegunReign: a primary that is still applying what it received as a replica is replaced only by one that has that too, though its agent, as
+// older ones do, says that its reign ended with what it has applied.
+func TestUnbegunReign(t *testing.T) {
+	for flavor, upTo := range map[string]string{"mysql": "00000000-0000-0000-0000-000000000999:1-", "mariadb": "0-999-"} {
+		applied, most, all := upTo+"5", upTo+"8", upTo+"9"
+		s := world(flavor, map[string]string{old: applied, one: applied, two: applied})
+		for _, tablet := range s.Tablets {
+			tablet.Status.ReignTerm = proto.Uint64(6)
+		}
+		s.Tablets[old].Status.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(true), Received: &all, Applied: &applied}
+		ev := recovery.Evidence{Demoted: &applied, Stopped: map[string]recovery.Received{one: received(most, most), two: received(most, most)}}
+		if plan, err := recovery.Emergency(s, ev, "", false); !errcode.Has(err, errcode.RefusedByState) {
+			t.Errorf("%s: an emergency gives %+v, %v", flavor, plan, err)
+		}
+		if plan, err := recovery.Planned(s, ""); !errcode.Has(err, errcode.RefusedByState) || !strings.Contains(err.Error(), "has not applied") {
+			t.Errorf("%s: a hand-over gives %+v, %v", flavor, plan, err)
+		}
+		if plan, err := recovery.Emergency(s, ev, "", true); err != nil || !strings.Contains(strings.Join(plan.Notes, ";"), "lacks transactions") {
+			t.Errorf("%s: force gives %+v, %v", flavor, plan, err)
+		}
+		ev.Stopped[two] = received(all, all)
+		if plan, err := recovery.Emergency(s, ev, "", false); err != nil || plan.New != two {
+			t.Errorf("%s: with one that has all: %+v, %v", flavor, plan, err)
+		}
+	}
+}
+
 // TestFormerPrimary: one that has reigned before is not errant because another replica has not got as far as the present reign; and one that has a transaction that no follower of the present
 // reign has is.
 func TestFormerPrimary(t *testing.T) {

@@ -145,7 +145,7 @@ func TestSuccessorDies(t *testing.T) {
 	f.Do(b, dies)
 	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	if why, _ := workflow.Facts(w.GetFacts()).Text(reparent.Unopened); !strings.Contains(why, "nobody listens") {
+	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); !strings.Contains(why, "nobody listens") {
 		t.Errorf("it has ended with %q", why)
 	}
 }

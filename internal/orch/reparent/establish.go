@@ -1,6 +1,7 @@
 package reparent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -188,9 +190,21 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		return context.Cause(ctx)
 	}
 	if err != nil {
-		return w.Set(Unopened, workflow.Text(fmt.Sprintf("the record names %s as primary of term %d, which is not open; its agent goes on trying as long as it lives: %v", next, term, err)))
+		why := cmp.Or(unapplied(ctx, seen, next), err.Error())
+		return w.Set(recovery.Unopened, workflow.Text(fmt.Sprintf("the record names %s as primary of term %d, which had not opened when this reparent ended; its agent goes on by itself, see pelorus status. The reason was: %s", next, term, why)))
 	}
-	return w.Set(Unopened, nil)
+	return w.Set(recovery.Unopened, nil)
+}
+
+// unapplied is what a new primary's agent says of its applier, if that is why it is closed: a promotion that was waited for in vain says only that.
+func unapplied(ctx context.Context, seen *survey.Shard, alias string) string {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	now, err := seen.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return ""
+	}
+	return evidence.Unapplied(now.Msg.GetStatus())
 }
 
 // reigned is the shard after the change of its record: as it was read for that just now, or else read again.

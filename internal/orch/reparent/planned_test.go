@@ -12,6 +12,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -261,7 +262,7 @@ func TestGoesForwardAfterTheSwap(t *testing.T) {
 	})
 	w, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
-	if why, known := workflow.Facts(w.GetFacts()).Text(reparent.Unopened); !known || !strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
+	if why, known := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); !known || !strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
 		t.Errorf("that it is not open yet is told as %q", why)
 	}
 	if rec := f.record(); rec.GetPrimary() != b || rec.GetTerm() != 2 {

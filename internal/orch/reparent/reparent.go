@@ -188,8 +188,6 @@ const (
 	factHandOver = "hand_over"
 	// factClosed is when the old primary's server, which was open, was closed from outside or an attempt at it failed in the middle; else absent.
 	factClosed = "closed_at"
-	// Unopened is why the new primary did not open while it was waited for, though it reigns.
-	Unopened = "unopened"
 )
 
 // chosen writes down what was decided.
