@@ -79,7 +79,8 @@ func (s *Server) optionLines(uid int) []string {
 		// From 11.4 on a server without replicas purges no binary logs by default, and most of a shard's have none.
 		l = append(l, "relay-log-recovery = ON", "gtid-domain-id = 0", "loose-feedback = OFF", "loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
-		l = append(l, "mysqlx = OFF")
+		// No change buffer, as in 8.4 and MariaDB: with it updates of an indexed column take a tenth more processor time, also of pages that are in memory.
+		l = append(l, "mysqlx = OFF", "loose-innodb-change-buffering = none")
 		if f.Option("innodb_redo_log_capacity") == "innodb_log_file_size" {
 			redo /= 2 // there are two files
 		}

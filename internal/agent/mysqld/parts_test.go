@@ -59,7 +59,7 @@ func TestOptionLines(t *testing.T) {
 		want, none []string
 	}{
 		{"8.0.20", []string{"gtid_mode=ON", "slave_net_timeout = 4", "log_slave_updates=ON", "innodb_log_file_size = 52428800", "relay_log_recovery=OFF"}, []string{"replica_", "gtid_strict"}},
-		{"8.4.3", []string{"gtid_mode=ON", "replica_net_timeout = 4", "log_replica_updates=ON", "innodb_redo_log_capacity = 104857600"}, []string{"slave", "gtid_strict"}},
+		{"8.4.3", []string{"gtid_mode=ON", "replica_net_timeout = 4", "log_replica_updates=ON", "innodb_redo_log_capacity = 104857600", "innodb-change-buffering = none"}, []string{"slave", "gtid_strict"}},
 		{"10.11.19-MariaDB", []string{"gtid_strict_mode=ON", "relay-log-recovery = ON", "innodb_log_file_size = 104857600", "rpl_semi_sync_master_wait_point=AFTER_SYNC"}, []string{"gtid_mode", "mysqlx", "replica_"}},
 	} {
 		s := server(t, c.version)
