@@ -2,7 +2,6 @@ package move
 
 import (
 	"bytes"
-	"encoding/hex"
 	"fmt"
 	"slices"
 	"strings"
@@ -136,42 +135,6 @@ func (p *Placement) IDOf(r *event.Row, scratch []byte) (id []byte, ok bool, err 
 // Alike says that two rows of a replication stream have the same bytes in the columns that place them.
 func (p *Placement) Alike(a, b *event.Row) bool {
 	return !slices.ContainsFunc(p.columns, func(at int) bool { return a.Raw(at) == nil || b.Raw(at) == nil || !bytes.Equal(a.Raw(at), b.Raw(at)) })
-}
-
-// listBytes is the most that a server makes of a list of values: less than the smallest packet that one allows by default.
-const listBytes = 4_000_000
-
-// Sum is Table.Sum with a third column for Within, which spares a server to go through the rows once more for Rows; false if they are not placed by one column of numbers, text or bytes.
-func (p *Placement) Sum(r Range, bitwise bool) (string, bool) {
-	c, list := &p.table.Columns[p.columns[0]], p.names()[0]
-	switch {
-	case len(p.columns) > 1:
-		return "", false
-	case c.class() == text, c.class() == octets:
-		list = "HEX(" + list + ")"
-	case !c.integer():
-		return "", false
-	}
-	// Each value ends with its comma, so that one which was cut off does not count.
-	return p.table.sum(r, bitwise, ", GROUP_CONCAT("+list+", ',' SEPARATOR '')"), true
-}
-
-// Within says that the list which Sum has read has n rows, which all belong into a key range. It may lack some: those with NULL, and what is beyond the length that servers allow.
-func (p *Placement) Within(list []byte, n uint64, own vindex.KeyRange) bool {
-	scratch, row, plain := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].integer()
-	for ; n > 0; n-- {
-		v, rest, whole := bytes.Cut(list, []byte(","))
-		var err error
-		if list = rest; plain {
-			row[0] = v
-		} else if row[0], err = hex.AppendDecode(row[0][:0], v); err != nil {
-			return false
-		}
-		if id, ok, err := p.id(row, scratch); !whole || err != nil || !ok || !own.Contains(id) {
-			return false
-		}
-	}
-	return true
 }
 
 // sameAsUTF8 are the character sets whose bytes are UTF-8.

@@ -8,21 +8,40 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Sum counts the rows of a range and adds up the digests of what is in them, in any order: one row of both, as decimal numbers. Digests of parts add
-// up too, by exclusive or, so that tables which are cut differently can be compared. Without a key the same row may be there twice, so they are
-// added up as numbers. All servers come to the same result; bytes says that this one has flavor.BitwiseBytes, which spares it a third of the work.
-func (t *Table) Sum(r Range, bytes bool) string { return t.sum(r, bytes, "") }
+// Fold is how a server makes 64 bits of the hexadecimal digits of a row's hash.
+type Fold uint8
 
-// sum is Sum with more columns.
-func (t *Table) sum(r Range, bytes bool, more string) string {
-	total := "BIT_XOR(" + t.digest() + ")"
+// The folds. Servers turn digits into a number with as much work as it takes them to read the row; the others are ways around that.
+const (
+	// FoldNumber takes the first 16 digits for a number, which every server can.
+	FoldNumber Fold = iota
+	// FoldBytes comes to the same result. It needs flavor.BitwiseBytes.
+	FoldBytes
+	// FoldCRC takes the CRC-32 and the CRC-32C of all digits, which is another result. It needs flavor.CRC32C.
+	FoldCRC
+)
+
+// Sum counts the rows of a range and adds up the digests of what is in them, in any order: one row of both, as decimal numbers, and then the answer to the rider, if that is one. Digests of parts add
+// up too, by exclusive or, so that tables which are cut differently can be compared. Without a key the same row may be there twice, so they are added up as numbers.
+func (t *Table) Sum(r Range, fold Fold, rider Rider) string {
+	digest := t.digest()
+	if fold == FoldCRC {
+		// The variable spares a second hash. Servers don't promise to set it before they read it. One that did not would find equal rows different, which are then compared one by one, or
+		// have the first 32 bits only.
+		digest = "CRC32(@row_hash := " + t.hash() + ") << 32 | CRC32C(@row_hash)"
+	}
+	total := "BIT_XOR(" + digest + ")"
 	switch {
 	case !t.Walkable():
-		total = "SUM(" + t.digest() + ")"
-	case bytes:
+		total = "SUM(" + digest + ")"
+	case fold == FoldBytes:
 		total = leading("HEX(BIT_XOR(UNHEX(" + t.hash() + ")))")
 	}
-	return "SELECT COUNT(*), COALESCE(" + total + ", 0)" + more + t.from() + t.where(r)
+	columns := "COUNT(*), COALESCE(" + total + ", 0)"
+	if rider.column != "" {
+		columns += ", " + rider.column
+	}
+	return "SELECT " + columns + t.from() + t.where(r)
 }
 
 // Rows reads, of each row of a range, what PlaceOf takes, and the digest.

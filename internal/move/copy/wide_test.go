@@ -91,7 +91,8 @@ func (b *bed) equal(tables []*move.Table) {
 	b.t.Helper()
 	to := b.dial(b.split[0])
 	for _, t := range tables {
-		if here, there := b.one(b.from, t.Sum(move.Range{}, false)), b.one(to, t.Sum(move.Range{}, false)); here != there {
+		sum := t.Sum(move.Range{}, move.FoldNumber, move.Rider{})
+		if here, there := b.one(b.from, sum), b.one(to, sum); here != there {
 			b.t.Errorf("%s has the sum %s, and its copy %s", t, here, there)
 		}
 	}

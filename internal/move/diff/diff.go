@@ -94,7 +94,7 @@ func (p *Pair) there(t *move.Table) *move.Table {
 }
 
 // compare compares a part: first as a whole, again when the copy has caught up, and then its rows. It tells of the first look.
-func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range, first func(look)) (Progress, error) {
+func (p *Pair) compare(ctx context.Context, t *move.Table, of part, first func(look)) (Progress, error) {
 	var most uint64
 	for again := range sumTries {
 		if again > 0 {
@@ -103,7 +103,7 @@ func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range, first f
 			}
 		}
 		began := time.Now()
-		here, there, err := p.sums(ctx, t, r)
+		here, there, err := p.sums(ctx, t, of)
 		if again == 0 && err == nil {
 			first(look{rows: here.rows, took: time.Since(began), equal: here == there})
 		}
@@ -113,13 +113,13 @@ func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range, first f
 		most = max(here.rows, there.rows)
 	}
 	if t.Walkable() && most <= mostRead {
-		return p.rows(ctx, t, r)
+		return p.rows(ctx, t, of.Range)
 	}
 	for range looks {
 		if err := p.Settle(ctx); err != nil {
 			return Progress{}, err
 		}
-		here, there, err := p.sums(ctx, t, r)
+		here, there, err := p.sums(ctx, t, of)
 		if err != nil || here == there {
 			return Progress{Rows: here.rows}, err
 		}
@@ -127,7 +127,7 @@ func (p *Pair) compare(ctx context.Context, t *move.Table, r move.Range, first f
 			return Progress{}, err
 		}
 	}
-	return p.whole(ctx, t, r)
+	return p.whole(ctx, t, of.Range)
 }
 
 func pause(ctx context.Context) error {
@@ -141,18 +141,18 @@ func pause(ctx context.Context) error {
 
 // whole judges a part whose rows can't be told apart, or are too many, and that was different at every look: if it does not change, the copy is wrong.
 func (p *Pair) whole(ctx context.Context, t *move.Table, r move.Range) (Progress, error) {
-	before, err := sum(ctx, p.Source, t, r)
+	before, err := p.sum(ctx, p.Source, t, r)
 	if err == nil {
 		err = p.Settle(ctx)
 	}
 	if err != nil {
 		return Progress{}, err
 	}
-	there, err := sum(ctx, p.Copy, p.there(t), r)
+	there, err := p.sum(ctx, p.Copy, p.there(t), r)
 	if err != nil {
 		return Progress{}, ofCopy(err)
 	}
-	after, err := sum(ctx, p.Source, t, r)
+	after, err := p.sum(ctx, p.Source, t, r)
 	switch {
 	case err != nil:
 		return Progress{}, err

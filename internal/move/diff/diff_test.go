@@ -74,11 +74,19 @@ type aged struct{ *client.Conn }
 
 func (aged) ServerVersion() string { return "5.7.44" }
 
-// compare returns how many rows were compared, in parts of n, and what differs.
+// compare returns how many rows were compared, in parts of n, and what differs. The copy is taken for the oldest server; equal rows must be so for one of the source's release too.
 func (w *twins) compare(t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
+	if rows, found = w.compareWith(aged{w.there}, t, n); found != nil {
+		return rows, found
+	}
+	return w.compareWith(w.there, t, n)
+}
+
+func (w *twins) compareWith(there diff.Session, t *move.Table, n int) (rows int, found []string) {
+	w.t.Helper()
 	settled := false
-	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{aged{w.there}}, Settle: func(context.Context) error { settled = true; return nil }}
+	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{there}, Settle: func(context.Context) error { settled = true; return nil }}
 	p.SetPart(n)
 	err := p.Compare(w.t.Context(), t, nil, func(g diff.Progress) error {
 		p.SetPart(n)

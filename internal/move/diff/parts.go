@@ -69,7 +69,7 @@ func (w *walk) run(ctx context.Context, p *Pair) error {
 			<-w.untold
 			return nil
 		}
-		found, err := p.compare(ctx, w.table, next.Range, func(l look) { w.learn(next, l) })
+		found, err := p.compare(ctx, w.table, next, func(l look) { w.learn(next, l) })
 		if err != nil {
 			return fmt.Errorf("compare %s: %w", w.table, err)
 		}

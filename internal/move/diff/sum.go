@@ -21,17 +21,29 @@ type total struct {
 	sum  string
 }
 
-// share is what it reads of one server, and the columns behind that.
+// share is what it reads of one server, and the answer to its rider.
 type share struct {
 	rows   uint64
 	digest *big.Int
-	more   []client.Value
+	answer client.Value
 }
 
-// bitwise is for move.Table.Sum.
-func bitwise(s Session) bool {
-	fl, _, unknown := flavor.Detect(s.ServerVersion())
-	return unknown == nil && fl.Has(flavor.BitwiseBytes)
+// fold is the fastest way for one of the pair's servers that comes to the result of all others.
+func (p *Pair) fold(s Session) move.Fold {
+	switch {
+	case has(flavor.BitwiseBytes, s):
+		return move.FoldBytes
+	case has(flavor.CRC32C, p.Source...) && has(flavor.CRC32C, p.Copy...):
+		return move.FoldCRC
+	}
+	return move.FoldNumber
+}
+
+func has(c flavor.Capability, all ...Session) bool {
+	return !slices.ContainsFunc(all, func(s Session) bool {
+		fl, _, unknown := flavor.Detect(s.ServerVersion())
+		return unknown != nil || !fl.Has(c)
+	})
 }
 
 func readShare(ctx context.Context, s Session, query string) (out share, err error) {
@@ -46,7 +58,9 @@ func readShare(ctx context.Context, s Session, query string) (out share, err err
 	if out.digest, ok = new(big.Int).SetString(rows[0][1].String(), 10); !ok {
 		return out, fmt.Errorf("the digest %q is no number", rows[0][1])
 	}
-	out.more = rows[0][2:]
+	if len(rows[0]) > 2 {
+		out.answer = rows[0][2]
+	}
 	out.rows, err = strconv.ParseUint(rows[0][0].String(), 10, 64)
 	return out, err
 }
@@ -74,25 +88,21 @@ func add(t *move.Table, n int, read func(server int) (share, error)) (out total,
 }
 
 // sum is the total of a side.
-func sum(ctx context.Context, side []Session, t *move.Table, r move.Range) (total, error) {
-	return add(t, len(side), func(i int) (share, error) { return readShare(ctx, side[i], t.Sum(r, bitwise(side[i]))) })
+func (p *Pair) sum(ctx context.Context, side []Session, t *move.Table, r move.Range) (total, error) {
+	return add(t, len(side), func(i int) (share, error) { return readShare(ctx, side[i], t.Sum(r, p.fold(side[i]), move.Rider{})) })
 }
 
 // placedSum is the total of the copy, whose strays it finds too. Rows are gone through for that a second time only where the sum does not show that there are none.
-func (p *Pair) placedSum(ctx context.Context, t *move.Table, r move.Range) (total, error) {
+func (p *Pair) placedSum(ctx context.Context, t *move.Table, of part) (total, error) {
 	if p.Place == nil {
-		return sum(ctx, p.Copy, t, r)
+		return p.sum(ctx, p.Copy, t, of.Range)
 	}
-	strays := make([][]move.Place, len(p.Copy))
+	strays, riders := make([][]move.Place, len(p.Copy)), p.Place.Riders(of.Range, of.rows, p.Ranges)
 	out, err := add(t, len(p.Copy), func(i int) (share, error) {
 		s := p.Copy[i]
-		query, listed := p.Place.Sum(r, bitwise(s))
-		if !listed {
-			query = t.Sum(r, bitwise(s))
-		}
-		got, err := readShare(ctx, s, query)
-		if err == nil && (len(got.more) == 0 || !p.Place.Within(got.more[0], got.rows, p.Ranges[i])) {
-			_, strays[i], err = Strays(ctx, s, t, p.Place, p.Ranges[i], r)
+		got, err := readShare(ctx, s, t.Sum(of.Range, p.fold(s), riders[i]))
+		if err == nil && !riders[i].Placed(got.answer, got.rows) {
+			_, strays[i], err = Strays(ctx, s, t, p.Place, p.Ranges[i], of.Range)
 		}
 		return got, err
 	})
@@ -101,11 +111,11 @@ func (p *Pair) placedSum(ctx context.Context, t *move.Table, r move.Range) (tota
 }
 
 // sums reads the sums of a part, which both sides compute at the same time. What one of them fails at does not break off the other.
-func (p *Pair) sums(ctx context.Context, t *move.Table, r move.Range) (here, there total, err error) {
+func (p *Pair) sums(ctx context.Context, t *move.Table, of part) (here, there total, err error) {
 	var g errgroup.Group
 	var missing error
-	g.Go(func() (err error) { here, err = sum(ctx, p.Source, t, r); return err })
-	g.Go(func() error { there, missing = p.placedSum(ctx, p.there(t), r); return nil })
+	g.Go(func() (err error) { here, err = p.sum(ctx, p.Source, t, of.Range); return err })
+	g.Go(func() error { there, missing = p.placedSum(ctx, p.there(t), of); return nil })
 	if err := g.Wait(); err != nil {
 		return here, there, err
 	}

@@ -183,6 +183,7 @@ const (
 	RemovedSlaveSQL                    // CHANGE MASTER, START SLAVE and the like are syntax errors
 	JSONFractions                      // the number 1.0 of a JSON document is written 1.0, and not 1
 	BitwiseBytes                       // BIT_XOR and its like take binary strings as they are, and not as numbers
+	CRC32C                             // CRC32C() is built in
 	capabilityCount
 )
 
@@ -190,7 +191,7 @@ const (
 var capabilityNames = [capabilityCount]string{
 	"offline_mode", "super_read_only", "gtid_tags", "ack_count", "keeps_received", "truncate_on_start", "kill_user", "values_row",
 	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function", "clone_instance", "removed_slave_sql",
-	"json_fractions", "bitwise_bytes",
+	"json_fractions", "bitwise_bytes", "crc32c",
 }
 
 // String is the capability's name.
@@ -213,6 +214,8 @@ func (f *Flavor) Has(c Capability) bool {
 		return !mysql
 	case BitwiseBytes:
 		return f.my(8, 0, 0)
+	case CRC32C:
+		return f.ma(10, 8, 0)
 	case GTIDTags:
 		return f.my(8, 3, 0)
 	case MD5Function:
