@@ -216,7 +216,10 @@ func TestConfirmedTermIsRemembered(t *testing.T) {
 func TestDemotedByOne(t *testing.T) {
 	a, _, _ := bare(t)
 	a.srv = newServer(t, a.cfg.Dir)
-	a.view = shardOf(5, a.cfg.Alias, record(a.cfg.Alias, topov1.TabletType_TABLET_TYPE_PRIMARY, 1))
+	a.view = &topo.ShardView{
+		Shard:   &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
+		Tablets: map[string]*topov1.Tablet{a.cfg.Alias: {Alias: &a.cfg.Alias, Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum()}},
+	}
 	if err := a.memory.End(func(st *memory.State) { st.Term, st.DemotedTerm = 5, 5 }); err != nil {
 		t.Fatal(err)
 	}

@@ -22,6 +22,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
 	"github.com/pelorusdb/pelorus/internal/agent/memory"
@@ -76,6 +77,8 @@ type Agent struct {
 	died chan struct{}
 	// wake asks for a look at server and topology now.
 	wake chan struct{}
+	// newcomer gets the answer for isNewcomer, and is closed then.
+	newcomer chan bool
 
 	lease  *keeper.Keeper
 	peers  *peers.Peers
@@ -109,7 +112,7 @@ type Agent struct {
 	// granted is the database on which accounts have their rights.
 	granted string
 	// played is the duty that the server did when it was last looked at.
-	played   duty
+	played   duty.Duty
 	view     *topo.ShardView
 	keyspace *topov1.Keyspace
 	// newest is the shard's record as it was read when somebody spoke of a term that the view did not have yet.
@@ -124,7 +127,7 @@ type Agent struct {
 	down    bool
 	primary string
 	// detour is the source that the server was told to follow instead of the primary; nil if none.
-	detour *detour
+	detour *duty.Detour
 	// ready says that the server plays the role that the topology gives it.
 	ready     bool
 	lastError string
@@ -173,7 +176,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) err
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
-	group.Go(func() error { a.register(ctx, listener); return nil })
+	group.Go(func() error { a.introduce(ctx); a.register(ctx, listener); return nil })
 	group.Go(func() error { a.followTopology(ctx); return nil })
 	group.Go(func() error { a.lease.Run(ctx); return nil })
 	group.Go(func() error { a.peers.Run(ctx); return nil })
@@ -236,7 +239,8 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*
 	}
 	a := &Agent{
 		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), parts: parts, memory: remembered, started: time.Now(),
-		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), hub: status.NewHub(), registry: prometheus.NewRegistry(), vitals: vitals.New(), hidden: hidden,
+		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), newcomer: make(chan bool, 1),
+		hub: status.NewHub(), registry: prometheus.NewRegistry(), vitals: vitals.New(), hidden: hidden,
 		witness: lease.NewWitness(keeper.Boottime()), peers: peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
 	// Where an adopted server keeps its data is not known, so its disk is not either.
@@ -265,6 +269,23 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*
 	a.reader = status.NewReader(a.db, dir, creds.App.User)
 	a.metrics = status.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
+}
+
+// introduce finds out whether the tablet is a newcomer, before it has a record. It tries until the topology answers.
+func (a *Agent) introduce(ctx context.Context) {
+	defer close(a.newcomer)
+	for a.srv != nil && !a.srv.Initialised() {
+		attempt, cancel := context.WithTimeout(ctx, topoTime)
+		_, _, err := a.topo.TabletByAlias(attempt, a.cfg.Alias)
+		cancel()
+		if err == nil || errors.Is(err, topo.ErrNotFound) {
+			a.newcomer <- err != nil
+			return
+		}
+		if a.log.Warn("the tablet's record could not be read; trying again", "error", err); !pause(ctx, registerPause) {
+			return
+		}
+	}
 }
 
 // register puts the tablet's record, and tries until it could.
@@ -355,7 +376,7 @@ func (a *Agent) plays() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.own &&
-		a.played == decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State()).by(a.detour, time.Now())
+		a.played == duty.Decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State()).By(a.detour, time.Now())
 }
 
 // seeShard takes a view of the shard. The first one is not acted upon before the keyspace's policy was read, if it can be.

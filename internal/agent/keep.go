@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/memory"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -68,25 +69,25 @@ func (a *Agent) keepOnce(ctx context.Context, r *mysqld.Restarts) error {
 	a.goOn(ctx)
 	a.mu.Lock()
 	remembered := a.memory.State()
-	d := decide(a.cfg.Alias, a.view, a.keyspace, remembered).by(a.detour, time.Now())
-	stopped, lord := remembered.Stopped || a.down, memory.Lord(a.cfg.Keyspace, a.cfg.Shard, d.primary)
-	a.primary = d.primary
+	d := duty.Decide(a.cfg.Alias, a.view, a.keyspace, remembered).By(a.detour, time.Now())
+	stopped, lord := remembered.Stopped || a.down, memory.Lord(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
+	a.primary = d.Primary
 	a.mu.Unlock()
 	if stopped {
 		if a.serverDown() { // until then somebody may be in
 			a.lease.Retire()
 		}
 		a.setReady(false)
-		return a.memory.Remind(d.term, lord)
+		return a.memory.Remind(d.Term, lord)
 	}
-	if d.task == taskFence && a.demoting.Load() > 0 {
+	if d.Task == duty.Fence && a.demoting.Load() > 0 {
 		return nil
 	}
-	if d.primary != a.cfg.Alias && d.task != taskHold {
+	if d.Primary != a.cfg.Alias && d.Task != duty.Hold {
 		a.lease.Retire()
 	}
 	learnt := make(chan error, 1) // the server need not wait for the disk
-	go func() { learnt <- a.memory.Remind(d.term, lord) }()
+	go func() { learnt <- a.memory.Remind(d.Term, lord) }()
 	err = a.play(ctx, d, r)
 	if err = errors.Join(err, <-learnt); err == nil {
 		a.mu.Lock()
@@ -97,7 +98,7 @@ func (a *Agent) keepOnce(ctx context.Context, r *mysqld.Restarts) error {
 }
 
 // play brings the server to its duty.
-func (a *Agent) play(ctx context.Context, d duty, r *mysqld.Restarts) error {
+func (a *Agent) play(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
 	if err := a.arrange(ctx, d); err != nil {
 		return err
 	}
@@ -116,9 +117,9 @@ func (a *Agent) play(ctx context.Context, d duty, r *mysqld.Restarts) error {
 		a.srv.DataDir(), a.cfg.Alias)
 }
 
-// ensureServer starts the server if it does not run. Without knowing its role a server that may have crashed is not
-// started, because that decides how MariaDB recovers.
-func (a *Agent) ensureServer(ctx context.Context, d duty, r *mysqld.Restarts) error {
+// ensureServer starts the server if it does not run. Without knowing its role a server is not started, because that
+// decides how MariaDB recovers, and whether one without data may begin anew.
+func (a *Agent) ensureServer(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
 	if a.srv == nil {
 		return nil
 	}
@@ -129,10 +130,10 @@ func (a *Agent) ensureServer(ctx context.Context, d duty, r *mysqld.Restarts) er
 		}
 		return err
 	}
-	if d.task == taskHold && a.srv.Initialised() {
-		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.why)
+	if d.Task == duty.Hold {
+		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Why)
 	}
-	if !r.Due(time.Now(), d.task == taskReign && d.semiSync) {
+	if !r.Due(time.Now(), d.Task == duty.Reign && d.SemiSync) {
 		err := fmt.Errorf("the server is down; it is started again at %s", r.Next().Format(time.TimeOnly))
 		if why := r.Why(); why != "" {
 			err = fmt.Errorf("%w; the last start failed: %s", err, why)
@@ -142,18 +143,18 @@ func (a *Agent) ensureServer(ctx context.Context, d duty, r *mysqld.Restarts) er
 	return a.startServer(ctx, d, r)
 }
 
-func (a *Agent) startServer(ctx context.Context, d duty, r *mysqld.Restarts) error {
+func (a *Agent) startServer(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
 	ctx, cancel := context.WithTimeout(ctx, startTime)
 	defer cancel()
 	begin := time.Now()
 	r.Tried(begin)
 	role := mysqld.RoleReplica
-	if d.task == taskReign || (d.task == taskFence && d.primary == a.cfg.Alias) {
+	if d.Task == duty.Reign || (d.Task == duty.Fence && d.Primary == a.cfg.Alias) {
 		role = mysqld.RolePrimary
 	}
 	upgraded, err := a.srv.Renew(ctx)
 	if err == nil {
-		err = a.initialise(ctx, role)
+		err = a.initialise(ctx, d, role)
 	}
 	if err != nil {
 		r.Failed(err)
@@ -199,16 +200,31 @@ func (a *Agent) tellVersion(ctx context.Context) {
 }
 
 // initialise makes the server's data directory if there is none, for a server that then has to be set up. A primary had one when it was
-// chosen: if that is gone, an empty server must not reign in its place.
-func (a *Agent) initialise(ctx context.Context, role mysqld.Role) error {
+// chosen: if that is gone, an empty server must not reign in its place. A replica may have acknowledged commits with the one before.
+func (a *Agent) initialise(ctx context.Context, d duty.Duty, role mysqld.Role) error {
 	if a.srv.Initialised() {
 		return nil
 	}
 	if role == mysqld.RolePrimary {
 		return fmt.Errorf("the data directory %s of the shard's primary is gone: put it back, or let another tablet reign: pelorus reparent emergency", a.srv.DataDir())
 	}
+	if newcomer := a.isNewcomer(ctx); d.Primary != "" && !newcomer {
+		if err := errors.Join(a.memory.Learn(d.Term, ""), repl.Emptied(a.memory)); err != nil {
+			return err
+		}
+	}
 	a.forgetServer()
 	return a.srv.Initialise(ctx)
+}
+
+// isNewcomer says, once, that the tablet had neither a record nor data when this agent began.
+func (a *Agent) isNewcomer(ctx context.Context) bool {
+	select {
+	case is := <-a.newcomer:
+		return is
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // ensureSetup learns what the server is, and brings accounts and sidecar up to date: once, and when the name of the keyspace's
@@ -253,23 +269,23 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 }
 
 // converge gives the server the role that is its duty. A server that already has it is not touched.
-func (a *Agent) converge(ctx context.Context, d duty) error {
+func (a *Agent) converge(ctx context.Context, d duty.Duty) error {
 	rp, err := a.currentRepl()
 	if err != nil {
 		return err
 	}
-	switch d.task {
-	case taskHold:
-		return fmt.Errorf("the server keeps its role: %s", d.why)
-	case taskFence:
-		if a.srv == nil && d.primary == "" {
+	switch d.Task {
+	case duty.Hold:
+		return fmt.Errorf("the server keeps its role: %s", d.Why)
+	case duty.Fence:
+		if a.srv == nil && d.Primary == "" {
 			// Somebody's server that applications use goes on as it is until it is its shard's primary, and when there is no such shard any more.
 			a.setFence("")
 			a.setOwn(topov1.TabletType_TABLET_TYPE_SPARE)
 			a.setReady(false)
 			return nil
 		}
-		a.setFence(d.why)
+		a.setFence(d.Why)
 		a.setOwn(topov1.TabletType_TABLET_TYPE_SPARE)
 		a.redo.Stop()
 		if err := rp.Fence(ctx); err != nil {
@@ -277,29 +293,29 @@ func (a *Agent) converge(ctx context.Context, d duty) error {
 		}
 		a.setReady(false)
 		return nil
-	case taskFollow:
+	case duty.Follow:
 		return a.follow(ctx, rp, d)
-	case taskReign:
+	case duty.Reign:
 		return a.reign(ctx, rp, d)
 	}
-	return fmt.Errorf("no such task: %d", d.task)
+	return fmt.Errorf("no such task: %d", d.Task)
 }
 
-func (a *Agent) follow(ctx context.Context, rp *repl.Repl, d duty) error {
-	if rp.StepsBack(d.term) {
+func (a *Agent) follow(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
+	if rp.StepsBack(d.Term) {
 		return nil
 	}
 	if err := a.ways.MayFollow(ctx); err != nil {
 		return err
 	}
-	a.setFollower(d.primary)
-	source := repl.Source{Host: d.host, Port: d.port, Term: d.term, Acks: d.acks, HoldReceiver: a.memory.State().Held(d.term), Aside: d.aside}
+	a.setFollower(d.Primary)
+	source := repl.Source{Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.memory.State().Held(d.Term), Aside: d.Aside}
 	changed, err := rp.Follow(ctx, source)
 	if err = errors.Join(err, rp.Settle(ctx, source)); err != nil {
 		return err
 	}
 	if changed {
-		a.log.Info("replication_set", "source", d.primary, "host", d.host, "port", d.port, "term", d.term, "acks", d.acks)
+		a.log.Info("replication_set", "source", d.Primary, "host", d.Host, "port", d.Port, "term", d.Term, "acks", d.Acks)
 	}
 	a.setReady(true)
 	if _, err := a.door.Set(ctx, rp.Flavor(), false); err != nil { // readers come to replicas of any shard
@@ -325,15 +341,15 @@ func (a *Agent) setFollower(primary string) {
 
 // reign makes the server the writable primary of its term: at once if it was it before the agent's restart, else by
 // finishing or repeating a promotion.
-func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty) error {
-	open, err := rp.Reigns(ctx, d.term)
+func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
+	open, err := rp.Reigns(ctx, d.Term)
 	if err != nil {
 		return err
 	}
-	if a.demoted(d.term) { // meanwhile
-		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.term, repl.ErrRefused)
+	if a.demoted(d.Term) { // meanwhile
+		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
 	}
-	a.lease.Seek(d.term, open)
+	a.lease.Seek(d.Term, open)
 	if !open {
 		if err := rp.Prepare(ctx); err != nil { // the lease comes meanwhile
 			a.setFence(err.Error())
@@ -348,17 +364,17 @@ func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty) error {
 		return err
 	}
 	if !open {
-		a.setFence(fmt.Sprintf("the reign of term %d is being prepared", d.term))
+		a.setFence(fmt.Sprintf("the reign of term %d is being prepared", d.Term))
 		if _, err := a.promote(ctx, rp, d); err != nil {
 			return err
 		}
 		if err := a.open(ctx, rp, d); err != nil {
 			return err
 		}
-	} else if changed, err := a.door.Set(ctx, rp.Flavor(), d.closed); err != nil {
+	} else if changed, err := a.door.Set(ctx, rp.Flavor(), d.Closed); err != nil {
 		return err
 	} else if changed {
-		a.log.Info("applications_admitted", "admitted", !d.closed, "term", d.term)
+		a.log.Info("applications_admitted", "admitted", !d.Closed, "term", d.Term)
 	}
 	a.setFence("")
 	a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
@@ -368,13 +384,13 @@ func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty) error {
 		a.look() // what is left to do keeps nobody waiting who asks whether the server is open
 		return nil
 	}
-	a.rejoin.Reigns(d.term)
+	a.rejoin.Reigns(d.Term)
 	if err := rp.ForgetSource(ctx); err != nil {
 		return err
 	}
-	changed, err := rp.AdjustSemiSync(ctx, d.semiSync, d.never)
+	changed, err := rp.AdjustSemiSync(ctx, d.SemiSync, d.Never)
 	if changed {
-		a.log.Info("semi_sync_changed", "wanted", d.semiSync, "term", d.term)
+		a.log.Info("semi_sync_changed", "wanted", d.SemiSync, "term", d.Term)
 	}
 	if errors.Is(err, repl.ErrNoAckers) {
 		return nil // it is the replicas that are not as they should be
@@ -383,16 +399,16 @@ func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty) error {
 }
 
 // promote makes the server a primary that is still closed.
-func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d duty) (position string, err error) {
-	if err := a.rejoin.BeforeReign(ctx, rp, d.term); err != nil { // then all that was cut off is saved, also what came back
-		a.log.Warn("cut_off_not_noted", "term", d.term, "error", err)
+func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d duty.Duty) (position string, err error) {
+	if err := a.rejoin.BeforeReign(ctx, rp, d.Term); err != nil { // then all that was cut off is saved, also what came back
+		a.log.Warn("cut_off_not_noted", "term", d.Term, "error", err)
 	}
-	return rp.Promote(ctx, repl.Reign{Term: d.term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.semiSync})
+	return rp.Promote(ctx, repl.Reign{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
 }
 
 // open takes over what transactions across shards left behind, and lets applications in.
-func (a *Agent) open(ctx context.Context, rp *repl.Repl, d duty) error {
-	if err := a.memory.Learn(d.term, ""); err != nil { // it may be under way
+func (a *Agent) open(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
+	if err := a.memory.Learn(d.Term, ""); err != nil { // it may be under way
 		return err
 	}
 	if err := a.redo.BeforeOpen(ctx, a.db); err != nil {
@@ -402,10 +418,10 @@ func (a *Agent) open(ctx context.Context, rp *repl.Repl, d duty) error {
 		return err
 	}
 	// A demotion may have come while the server was being started or its locks taken; it waits for this operation's end.
-	if a.demoted(d.term) {
-		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.term, repl.ErrRefused)
+	if a.demoted(d.Term) {
+		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
 	}
-	if _, err := a.door.Set(ctx, rp.Flavor(), d.closed); err != nil {
+	if _, err := a.door.Set(ctx, rp.Flavor(), d.Closed); err != nil {
 		return err
 	}
 	if err := rp.Open(ctx); err != nil {
@@ -415,13 +431,13 @@ func (a *Agent) open(ctx context.Context, rp *repl.Repl, d duty) error {
 	if err := a.proven(ctx, rp, d); err != nil {
 		return err
 	}
-	a.log.Info("primary_opened", "term", d.term, "semi_sync", d.semiSync)
+	a.log.Info("primary_opened", "term", d.Term, "semi_sync", d.SemiSync)
 	return nil
 }
 
 // resolve lets transactions across shards be finished here, unless applications are kept out: then there are none.
-func (a *Agent) resolve(d duty) {
-	if d.closed {
+func (a *Agent) resolve(d duty.Duty) {
+	if d.Closed {
 		a.redo.Stop()
 	} else {
 		a.redo.Start()
@@ -432,7 +448,7 @@ func (a *Agent) demoted(term uint64) bool {
 	return a.memory.State().Demoted(term)
 }
 
-func (a *Agent) setDetour(way *detour) {
+func (a *Agent) setDetour(way *duty.Detour) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.detour = way

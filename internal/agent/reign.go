@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
 	"github.com/pelorusdb/pelorus/internal/agent/memory"
@@ -62,22 +63,22 @@ func others(alias string, view *topo.ShardView) map[string]*topov1.Tablet {
 
 // proven waits a moment for the proof that this tablet may reign. Without one the server is closed. If there was one it is closed at once,
 // as what was tried when the reign lapsed may have failed.
-func (a *Agent) proven(ctx context.Context, rp *repl.Repl, d duty) error {
-	if a.lease.Holds(d.term) {
+func (a *Agent) proven(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
+	if a.lease.Holds(d.Term) {
 		return nil
 	}
-	if a.lease.Lapsed(d.term) {
+	if a.lease.Lapsed(d.Term) {
 		if err := a.cut(ctx, rp); err != nil {
-			a.log.Error("server_not_fenced", "term", d.term, "error", err, "next", "it is tried again until it is closed or reigns again")
+			a.log.Error("server_not_fenced", "term", d.Term, "error", err, "next", "it is tried again until it is closed or reigns again")
 		}
 	}
 	waiting, cancel := context.WithTimeout(ctx, proofWait)
 	defer cancel()
-	err := a.lease.Await(waiting, d.term)
+	err := a.lease.Await(waiting, d.Term)
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("%w in term %d, neither by the lease nor by a quorum of the shard's tablets: %w", errUnproven, d.term, err)
+	err = fmt.Errorf("%w in term %d, neither by the lease nor by a quorum of the shard's tablets: %w", errUnproven, d.Term, err)
 	a.setFence(err.Error())
 	a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
 	err = errors.Join(err, a.cut(ctx, rp))
@@ -242,9 +243,9 @@ func (a *Agent) shut(term uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.newest.GetTerm() >= term && viewTerm(a.view) < term {
-		return idle(a.newest)
+		return duty.Idle(a.newest)
 	}
-	return a.view != nil && idle(a.view.Shard)
+	return a.view != nil && duty.Idle(a.view.Shard)
 }
 
 // goOn takes up the reign again that was to end, or confirms it again, if nobody is at work ending it any more: who was may have died,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -36,27 +37,19 @@ func (t tablet) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServiceClient
 func (t tablet) Follows() (rejoin.Primary, error) {
 	a := t.agent
 	a.mu.Lock()
-	d := decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State())
+	d := duty.Decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State())
 	a.mu.Unlock()
-	if d.task != taskFollow {
-		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to follow: %s", d.says())
+	if d.Task != duty.Follow {
+		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to follow: %s", d.Says())
 	}
-	return rejoin.Primary{Alias: d.primary, Host: d.host, Port: d.port, Term: d.term}, nil
-}
-
-// says is the duty in words.
-func (d duty) says() string {
-	if d.task == taskReign {
-		return "it is to reign itself"
-	}
-	return d.why
+	return rejoin.Primary{Alias: d.Primary, Host: d.Host, Port: d.Port, Term: d.Term}, nil
 }
 
 // arrange finishes what has begun to replace the server's data. Other data may be those of another server altogether.
-func (a *Agent) arrange(ctx context.Context, d duty) error {
+func (a *Agent) arrange(ctx context.Context, d duty.Duty) error {
 	ctx, cancel := context.WithTimeout(ctx, replaceTime)
 	defer cancel()
-	changed, err := a.rejoin.Arrange(ctx, d.task == taskReign)
+	changed, err := a.rejoin.Arrange(ctx, d.Task == duty.Reign)
 	if changed {
 		a.forgetServer()
 	}

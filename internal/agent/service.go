@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/memory"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
@@ -237,8 +238,8 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, unno
 // Promote makes the server the primary of a term.
 func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
 	a := s.agent
-	d := duty{task: taskReign, term: req.Msg.GetTerm(), primary: a.cfg.Alias, semiSync: req.Msg.GetSemiSync()}
-	if d.term == 0 {
+	d := duty.Duty{Task: duty.Reign, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
+	if d.Term == 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a promotion needs a term"))
 	}
 	wait := promoteWait
@@ -246,8 +247,8 @@ func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.Pro
 		wait = req.Msg.GetWait().AsDuration()
 	}
 	var answer *tabletv1.PromoteResponse
-	err := s.operate(ctx, &d.term, func(ctx context.Context, rp *repl.Repl) (err error) {
-		d.closed = a.shut(d.term)
+	err := s.operate(ctx, &d.Term, func(ctx context.Context, rp *repl.Repl) (err error) {
+		d.Closed = a.shut(d.Term)
 		answer, err = a.promoted(ctx, rp, d, wait)
 		return err
 	})
@@ -255,19 +256,19 @@ func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.Pro
 }
 
 // promoted makes the server the primary of a term, unless the agent has done so by itself meanwhile.
-func (a *Agent) promoted(ctx context.Context, rp *repl.Repl, d duty, wait time.Duration) (*tabletv1.PromoteResponse, error) {
-	if a.demoted(d.term) {
-		return nil, fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.term, repl.ErrRefused)
+func (a *Agent) promoted(ctx context.Context, rp *repl.Repl, d duty.Duty, wait time.Duration) (*tabletv1.PromoteResponse, error) {
+	if a.demoted(d.Term) {
+		return nil, fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
 	}
-	if err := a.memory.Change(func(st *memory.State) { st.Release(d.term) }); err != nil {
+	if err := a.memory.Change(func(st *memory.State) { st.Release(d.Term) }); err != nil {
 		return nil, err
 	}
-	a.lease.Seek(d.term, false) // the lease comes while the server is prepared
-	open, err := rp.Reigns(ctx, d.term)
+	a.lease.Seek(d.Term, false) // the lease comes while the server is prepared
+	open, err := rp.Reigns(ctx, d.Term)
 	if err != nil {
 		return nil, err
 	}
-	if open = open && a.lease.Holds(d.term); open {
+	if open = open && a.lease.Holds(d.Term); open {
 		return &tabletv1.PromoteResponse{Open: &open}, nil
 	}
 	waiting, cancel := context.WithTimeout(ctx, wait)
@@ -279,7 +280,7 @@ func (a *Agent) promoted(ctx context.Context, rp *repl.Repl, d duty, wait time.D
 	opening, cancel := context.WithTimeout(ctx, openWait)
 	defer cancel()
 	if err := a.open(opening, rp, d); err != nil {
-		a.log.Warn("the new primary is not open yet; the agent goes on", "term", d.term, "error", err)
+		a.log.Warn("the new primary is not open yet; the agent goes on", "term", d.Term, "error", err)
 		return &tabletv1.PromoteResponse{Position: &position}, nil
 	}
 	a.setFence("")
@@ -341,9 +342,9 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 		return nil, internal(err)
 	}
 	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
-		d := decide(a.cfg.Alias, view, keyspace, memory.State{})
-		if d.task != taskReign {
-			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.why, repl.ErrRefused)
+		d := duty.Decide(a.cfg.Alias, view, keyspace, memory.State{})
+		if d.Task != duty.Reign {
+			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Why, repl.ErrRefused)
 		}
 		err := a.reign(ctx, rp, d)
 		if errors.Is(err, errUnproven) {
@@ -375,7 +376,7 @@ func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.S
 		if err := a.memory.TakeBack(ended, func(st *memory.State) { st.Release(term) }); err != nil {
 			return internal(err)
 		}
-		a.setDetour(&detour{until: time.Now().Add(detourTime), term: term, source: req.Msg.GetSourceAlias(), host: source.Host, port: source.Port, acks: source.Acks})
+		a.setDetour(&duty.Detour{Until: time.Now().Add(detourTime), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
 		a.setFollower(req.Msg.GetSourceAlias())
 		if rp.StepsBack(term) { // the agent does it by itself, a little later
 			return nil
@@ -410,7 +411,7 @@ func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv
 		return nil, err
 	}
 	return connect.NewResponse(&tabletv1.StopReceiverResponse{
-		Received: out.Received, Applied: out.Applied, Owed: out.Owed, ConfirmedFor: durationpb.New(a.bound()),
+		Received: out.Received, Applied: out.Applied, Owed: out.Owed, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.bound()),
 	}), nil
 }
 

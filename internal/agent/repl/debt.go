@@ -12,7 +12,8 @@ import (
 )
 
 // A replica of MariaDB throws away what it has received and not applied when it is restarted, or one of its threads is started while both are
-// stopped. It may have acknowledged that, and be the only one that had it. So what it had received is remembered until it has that again.
+// stopped. It may have acknowledged that, and be the only one that had it. So what it had received is remembered until it has that again. One of
+// either family that gets a new data directory has lost everything.
 
 // Debts remembers what a server had received, over restarts of everything.
 type Debts interface {
@@ -28,6 +29,9 @@ type Debts interface {
 // it says that this was all when the server began to receive anew, and that it gets more since. Nothing is remembered of a server that has
 // lost nothing and receives.
 const lost = "?"
+
+// Emptied remembers, before a server gets a new data directory, that nobody knows what it had received.
+func Emptied(d Debts) error { return d.Owe(lost) }
 
 // boundTime is how long the source may take to say where it is: four round trips. Other operations on the server wait meanwhile.
 const boundTime = 2 * time.Second
@@ -73,36 +77,47 @@ func ReportOwed(d Debts, s *tabletv1.FullStatus) {
 		has = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
 	if s.Replication.Owed = Owed(had, has); s.Replication.Owed == nil {
-		s.Unknowns["replication.owed"] = "the server was restarted, and does not know what it had received before"
+		s.Unknowns["replication.owed"] = "the server was restarted or has a new data directory, and does not know what it had received before"
 	}
 }
 
-// covers says whether a position of MariaDB certainly is as far as another one.
+// parseBoth reads two positions of one family, whichever that is.
+func parseBoth(a, b string) (x, y gtid.Position, ok bool) {
+	for _, family := range []gtid.Family{gtid.MariaDB, gtid.MySQL} {
+		x, err := gtid.Parse(family, a)
+		y, cause := gtid.Parse(family, b)
+		if err == nil && cause == nil {
+			return x, y, true
+		}
+	}
+	return x, y, false
+}
+
+// covers says whether a position certainly is as far as another one.
 func covers(has *string, want string) bool {
 	if has == nil {
 		return false
 	}
-	mine, err := gtid.Parse(gtid.MariaDB, *has)
-	theirs, cause := gtid.Parse(gtid.MariaDB, want)
-	if err != nil || cause != nil {
-		return false
-	}
+	mine, theirs, ok := parseBoth(*has, want)
 	order := gtid.Compare(mine, theirs)
-	return order == gtid.Equal || order == gtid.Ahead
+	return ok && (order == gtid.Equal || order == gtid.Ahead)
 }
 
 // account completes what a replica says whose receiver is stopped by what it had received before. If it lacks some of that it does not say
 // what it has received.
 func (r *Repl) account(p Progress) (Progress, error) {
-	if r.fl.Has(flavor.KeepsReceived) {
+	had, _ := r.owed()
+	keeps := r.fl.Has(flavor.KeepsReceived)
+	if keeps && had == "" {
 		return p, nil
 	}
-	had, _ := r.owed()
 	p.Owed = Owed(had, p)
 	switch {
 	case text(p.Owed) != "" || p.Owed == nil:
-		p.Received = nil
+		p.Received, p.Incomplete = nil, true
 		return p, nil
+	case keeps:
+		return p, r.owe("")
 	case p.Received == nil: // it was restarted, and had applied everything
 		p.Received = p.Applied
 	}
@@ -169,21 +184,29 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 	} else if last > term {
 		return r.owe("")
 	}
-	bound := strings.TrimPrefix(had, lost)
+	bound, more := strings.TrimPrefix(had, lost), lost
 	if bound == "" {
 		// While nothing comes from the source it may be away, and everybody else would wait for its answer: a later look asks.
-		if rs, _, err := r.status(ctx); err != nil || src.Aside || text(rs.Receiver) != "Yes" {
+		rs, _, err := r.status(ctx)
+		if err != nil || src.Aside || !answered(rs) {
 			return err
+		}
+		if text(rs.Receiver) == "No" { // it gets no more
+			more = ""
 		}
 		asking, cancel := context.WithTimeout(ctx, boundTime)
 		defer cancel()
 		source, _ := r.open(src)
 		defer source.Close()
 		st, err := ReadState(asking, source, r.fl)
-		if err != nil || st.BinlogPos == nil {
+		at := st.Executed
+		if r.fl.IsMariaDB() { // what it has executed and not logged, as before it was adopted, no replica ever gets
+			at = st.BinlogPos
+		}
+		if err != nil || at == nil {
 			return nil
 		}
-		bound = *st.BinlogPos // what it has executed and not logged, as before it was adopted, no replica ever gets
+		bound = *at
 	}
 	has, err := r.progress(ctx)
 	if err != nil {
@@ -193,9 +216,14 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 	case covers(has.Received, bound):
 		return r.owe("")
 	case had == lost:
-		return r.owe(lost + bound)
+		return r.owe(more + bound)
 	}
 	return nil
+}
+
+// answered says that a replica has heard from its source, if only that what it needs is no longer there.
+func answered(rs flavor.ReplicaStatus) bool {
+	return text(rs.Receiver) == "Yes" || flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Purged
 }
 
 // paid says whether the server has applied what it had received, which it must have before it reigns: others may not have it.
@@ -209,7 +237,7 @@ func (r *Repl) paid(ctx context.Context) error {
 	if err != nil || covers(st.Executed, bound) {
 		return err
 	}
-	return fmt.Errorf("the server was restarted before it had applied all that it had received: it has %s, had received %s, and nobody else may have the rest. "+
+	return fmt.Errorf("the server was restarted before it had applied all that it had received, or has lost its data: it has %s, had received %s, and nobody else may have the rest. "+
 		"Let a tablet reign that has it, such as the former primary (pelorus reparent emergency), or lose it (pelorus tablet start --lose-received): %w", text(st.Executed), bound, ErrRefused)
 }
 
@@ -220,9 +248,8 @@ func (r *Repl) owing(position string) string {
 	if bound == "" {
 		return position
 	}
-	has, err := gtid.Parse(gtid.MariaDB, position)
-	owed, cause := gtid.Parse(gtid.MariaDB, bound)
-	if err != nil || cause != nil {
+	has, owed, ok := parseBoth(position, bound)
+	if !ok {
 		return position
 	}
 	all, err := has.Union(owed)

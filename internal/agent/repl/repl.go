@@ -76,6 +76,8 @@ type Progress struct {
 	// Owed is the position up to which the server had received and has lost what it had not applied; empty if it has lost nothing. Received is
 	// nil then, because more than that may be missing.
 	Owed *string
+	// Incomplete says that Received is nil because something may be lost.
+	Incomplete bool
 }
 
 // Repl steers the replication of one server. Operations must not overlap, except WaitPosition.

@@ -2132,7 +2132,7 @@ type ReplicationStatus struct {
 	Held *bool `protobuf:"varint,19,opt,name=held" json:"held,omitempty"`
 	// delay is how long the applier holds each transaction back on purpose (SOURCE_DELAY, MASTER_DELAY); 0: it does not.
 	Delay *durationpb.Duration `protobuf:"bytes,20,opt,name=delay" json:"delay,omitempty"`
-	// owed is the position up to which a server of MariaDB had received and lost what it had not applied when it was restarted; empty: it
+	// owed is the position up to which a server may have received what it has lost, by a restart (MariaDB) or with its data directory; empty: it
 	// has everything again. While there is one, received is not all that it has acknowledged.
 	Owed *string `protobuf:"bytes,21,opt,name=owed" json:"owed,omitempty"`
 	// applier_blocked says that an applier waits for a lock on the whole server or on a table, such as that of a backup.
@@ -3251,11 +3251,13 @@ func (x *StopReceiverRequest) GetTerm() uint64 {
 
 type StopReceiverResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// received is absent while the server lacks something that it had received before it was restarted.
+	// received is absent while the server lacks something that it had received before it was restarted, or got a new data directory.
 	Received *string `protobuf:"bytes,1,opt,name=received" json:"received,omitempty"`
 	Applied  *string `protobuf:"bytes,2,opt,name=applied" json:"applied,omitempty"`
-	// owed is then the position up to which that was; absent if nobody knows, and on MySQL, which loses nothing.
+	// owed is then the position up to which that was; absent if nobody knows.
 	Owed *string `protobuf:"bytes,3,opt,name=owed" json:"owed,omitempty"`
+	// incomplete says that this is why received is absent. Older agents do not say it, and of those only MariaDB's know of a loss.
+	Incomplete *bool `protobuf:"varint,4,opt,name=incomplete" json:"incomplete,omitempty"`
 	// confirmed_for is for how long the reign that is revoked by this call may still count on an earlier promise of this
 	// tablet; zero if on none. It never gets another.
 	ConfirmedFor  *durationpb.Duration `protobuf:"bytes,40,opt,name=confirmed_for,json=confirmedFor" json:"confirmed_for,omitempty"`
@@ -3312,6 +3314,13 @@ func (x *StopReceiverResponse) GetOwed() string {
 		return *x.Owed
 	}
 	return ""
+}
+
+func (x *StopReceiverResponse) GetIncomplete() bool {
+	if x != nil && x.Incomplete != nil {
+		return *x.Incomplete
+	}
+	return false
 }
 
 func (x *StopReceiverResponse) GetConfirmedFor() *durationpb.Duration {
@@ -5569,11 +5578,14 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x04acks\x18\x05 \x01(\bR\x04acks\"\x13\n" +
 	"\x11SetSourceResponse\")\n" +
 	"\x13StopReceiverRequest\x12\x12\n" +
-	"\x04term\x18\x01 \x01(\x04R\x04term\"\xa0\x01\n" +
+	"\x04term\x18\x01 \x01(\x04R\x04term\"\xc0\x01\n" +
 	"\x14StopReceiverResponse\x12\x1a\n" +
 	"\breceived\x18\x01 \x01(\tR\breceived\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\tR\aapplied\x12\x12\n" +
-	"\x04owed\x18\x03 \x01(\tR\x04owed\x12>\n" +
+	"\x04owed\x18\x03 \x01(\tR\x04owed\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\x04 \x01(\bR\n" +
+	"incomplete\x12>\n" +
 	"\rconfirmed_for\x18( \x01(\v2\x19.google.protobuf.DurationR\fconfirmedFor\"*\n" +
 	"\x14StartReceiverRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\"\x17\n" +

@@ -19,6 +19,8 @@ type Received struct {
 	Applied  *string
 	// Owed is the position up to which a restarted replica had received, and has lost what it had not applied; nil if that is not known.
 	Owed *string
+	// Incomplete says that Received is nil because something may be lost. With MariaDB that goes without saying.
+	Incomplete bool
 	// Err is why the receiver could not be stopped; then nothing else is known.
 	Err string
 }
@@ -97,8 +99,8 @@ func newContest(s Shard, ev Evidence) *contest {
 		}
 		t, r := s.Tablets[alias], ev.Stopped[alias]
 		whole := t.Whole(r)
-		if applied := t.position(r.Applied); r.Err == "" && !whole.Known() && r.Received == nil && applied.Family() == gtid.MariaDB {
-			whole, c.mute[alias], c.owed[alias] = applied, "it was restarted, and has lost what it had received and not applied", t.position(r.Owed)
+		if applied := t.position(r.Applied); r.Err == "" && !whole.Known() && r.Received == nil && (r.Incomplete || applied.Family() == gtid.MariaDB) {
+			whole, c.mute[alias], c.owed[alias] = applied, "it was restarted or has a new data directory, and has lost what it had received", t.position(r.Owed)
 		}
 		switch {
 		case r.Err != "":

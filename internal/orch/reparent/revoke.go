@@ -115,8 +115,8 @@ func (r *revocation) dry(ctx context.Context) error {
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
 		r.ev.Stopped[alias] = recovery.Received{Received: rep.Received, Applied: rep.Applied}
-		if rep.GetOwed() != "" {
-			r.ev.Stopped[alias] = recovery.Received{Applied: rep.Applied, Owed: rep.Owed}
+		if _, unsure := t.Status.GetUnknowns()["replication.owed"]; unsure || rep.GetOwed() != "" {
+			r.ev.Stopped[alias] = recovery.Received{Applied: rep.Applied, Owed: rep.Owed, Incomplete: true}
 		}
 	}
 	plan, err := r.decide()
@@ -272,7 +272,7 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 		if err != nil {
 			return err
 		}
-		got = recovery.Received{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Owed: resp.Msg.Owed}
+		got = recovery.Received{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Owed: resp.Msg.Owed, Incomplete: resp.Msg.GetIncomplete()}
 		if resp.Msg.ConfirmedFor != nil {
 			bound = resp.Msg.GetConfirmedFor().AsDuration()
 		}

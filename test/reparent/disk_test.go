@@ -1,0 +1,99 @@
+package reparent
+
+import (
+	"context"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	controlv1 "github.com/pelorusdb/pelorus/internal/api/controlv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/orch/fleet"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/test/servers"
+)
+
+// TestNewDisk: tablets come back under their names with nothing on their disks. A primary does not reign so, and a replica's word counts only when it is known what it may have acknowledged.
+func TestNewDisk(t *testing.T) {
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			t.Parallel()
+			cl := start(t, family)
+			_, err := cl.schema.CreateKeyspace(t.Context(), connect.NewRequest(&controlv1.CreateKeyspaceRequest{
+				Name: proto.String("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+			}))
+			must(t, err)
+			cl.first()
+			renew := func(alias string) {
+				cl.lose(alias)
+				must(t, os.RemoveAll(cl.tablets[alias].cfg.Dir))
+				cl.startAgent(alias)
+			}
+
+			t.Log("a replica that alone has acknowledged a commit, while the primary is lost")
+			cl.stopReceiver(c, 1)
+			must(t, cl.exec(a, "INSERT INTO t VALUES (1)"))
+			cl.lose(a)
+			renew(b)
+			cl.await("a refusal for what it may have had", func() bool {
+				err := cl.replace()
+				if err == nil {
+					t.Fatalf("the primary was replaced, and %s counts rows: %s", c, cl.count(c))
+				}
+				t.Log(err) // until its agent has set it up it says nothing
+				return strings.Contains(err.Error(), b+" (it was restarted or has a new data directory")
+			})
+			cl.startAgent(a)
+			cl.await("the row everywhere", func() bool { return cl.count(b) == "1" && cl.count(c) == "1" && cl.wellWith(a, 3) })
+			cl.await("the replica to owe nothing", func() bool { r := cl.status(b).GetReplication(); return r != nil && r.Owed != nil && r.GetOwed() == "" })
+
+			t.Log("a replica that can't fetch what it lacks holds nobody up who has all that the primary had then")
+			admin, err := cl.dial(t.Context(), a, cl.creds.DBA, "")
+			must(t, err)
+			defer admin.Close()
+			cl.await("the oldest log to be purged", func() bool {
+				for _, sql := range []string{"FLUSH LOCAL BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW()"} {
+					_, err := admin.Exec(t.Context(), sql)
+					must(t, err)
+				}
+				return !strings.HasSuffix(cl.ask(a, cl.creds.DBA, "", "SHOW BINARY LOGS"), ".000001")
+			})
+			renew(b)
+			cl.await("the replica to know what it owes", func() bool { return cl.status(b).GetReplication().GetOwed() != "" })
+			must(t, cl.exec(a, "INSERT INTO t VALUES (2)"))
+
+			t.Log("the primary")
+			renew(a)
+			cl.await("its refusal to begin anew", func() bool {
+				server := cl.status(a).GetServer()
+				if server.GetRunning() {
+					t.Fatal("an empty server runs as the primary")
+				}
+				return strings.Contains(server.GetLastError(), "is gone")
+			})
+			must(t, cl.replace())
+			cl.await("both rows", func() bool { return cl.count(c) == "2" })
+		})
+	}
+}
+
+// status is what a tablet's agent says; nil if it does not answer.
+func (cl *cluster) status(alias string) *tabletv1.FullStatus {
+	cl.t.Helper()
+	ctx, cancel := context.WithTimeout(cl.t.Context(), 5*time.Second)
+	defer cancel()
+	dialer := fleet.NewDialer()
+	defer dialer.Close()
+	rec, _, err := topo.New(cl.store).TabletByAlias(ctx, alias)
+	must(cl.t, err)
+	resp, err := dialer.Agent(rec).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return nil
+	}
+	return resp.Msg.GetStatus()
+}
