@@ -274,7 +274,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*
 // introduce finds out whether the tablet is a newcomer, before it has a record. It tries until the topology answers.
 func (a *Agent) introduce(ctx context.Context) {
 	defer close(a.newcomer)
-	for a.srv != nil && !a.srv.Initialised() {
+	for said := ""; a.srv != nil && !a.srv.Initialised(); {
 		attempt, cancel := context.WithTimeout(ctx, topoTime)
 		_, _, err := a.topo.TabletByAlias(attempt, a.cfg.Alias)
 		cancel()
@@ -282,7 +282,11 @@ func (a *Agent) introduce(ctx context.Context) {
 			a.newcomer <- err != nil
 			return
 		}
-		if a.log.Warn("the tablet's record could not be read; trying again", "error", err); !pause(ctx, registerPause) {
+		if said != err.Error() {
+			said = err.Error()
+			a.log.Warn("the tablet's record could not be read; trying again", "error", err)
+		}
+		if !pause(ctx, registerPause) {
 			return
 		}
 	}

@@ -18,6 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
+// retryTime is longer than agents wait before they start a receiver again that has failed.
+const retryTime = 13 * time.Second
+
 // TestNewDisk: tablets come back under their names with nothing on their disks. A primary does not reign so, and a replica's word counts only when it is known what it may have acknowledged.
 func TestNewDisk(t *testing.T) {
 	for _, family := range servers.Families() {
@@ -66,6 +69,13 @@ func TestNewDisk(t *testing.T) {
 			renew(b)
 			cl.await("the replica to know what it owes", func() bool { return cl.status(b).GetReplication().GetOwed() != "" })
 			must(t, cl.exec(a, "INSERT INTO t VALUES (2)"))
+			over := time.Now().Add(retryTime)
+			cl.await("the time of another try", func() bool {
+				if r := cl.status(b).GetReplication(); r != nil && r.GetOwed() == "" {
+					t.Fatalf("it has forgotten what it owes: %v", r)
+				}
+				return time.Now().After(over)
+			})
 
 			t.Log("the primary")
 			renew(a)
@@ -78,6 +88,21 @@ func TestNewDisk(t *testing.T) {
 			})
 			must(t, cl.replace())
 			cl.await("both rows", func() bool { return cl.count(c) == "2" })
+
+			t.Log("an empty replica is named by the record, as if it had been chosen before it lost its disk")
+			cl.lose(c)
+			cl.lose(a)
+			renew(b) // it may have got all from the new primary, which has its logs
+			cl.await("an empty server", func() bool { return cl.ask(b, cl.creds.DBA, "", "SELECT COUNT(*) FROM _pelorus.reign") == "0" })
+			cl.stopAgent(b)
+			must(t, topo.New(cl.store).UpdateShard(t.Context(), "shop", "0", func(s *topov1.Shard) error {
+				s.Primary, s.Term = proto.String(b), proto.Uint64(s.GetTerm()+1)
+				return nil
+			}))
+			cl.startAgent(b)
+			cl.await("its refusal to reign", func() bool {
+				return strings.Contains(cl.status(b).GetServer().GetLastError(), "has none of the shard's data")
+			})
 		})
 	}
 }

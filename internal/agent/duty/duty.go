@@ -1,6 +1,6 @@
 // Package duty says what an agent has to do with its server, by the topology and by what the agent remembers.
 //
-// It is pure: it asks no server and reads no clock, and who reigns it only reads off the shard's record.
+// It asks no server and reads no clock, and who reigns it only reads off the shard's record.
 package duty
 
 import (

@@ -13,7 +13,7 @@ import (
 
 // A replica of MariaDB throws away what it has received and not applied when it is restarted, or one of its threads is started while both are
 // stopped. It may have acknowledged that, and be the only one that had it. So what it had received is remembered until it has that again. One of
-// either family that gets a new data directory has lost everything.
+// either family that begins anew with an empty data directory has lost everything.
 
 // Debts remembers what a server had received, over restarts of everything.
 type Debts interface {
@@ -188,7 +188,7 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 	if bound == "" {
 		// While nothing comes from the source it may be away, and everybody else would wait for its answer: a later look asks.
 		rs, _, err := r.status(ctx)
-		if err != nil || src.Aside || !answered(rs) {
+		if err != nil || src.Aside || text(rs.Receiver) != "Yes" && !purged(rs) {
 			return err
 		}
 		if text(rs.Receiver) == "No" { // it gets no more
@@ -221,9 +221,25 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 	return nil
 }
 
-// answered says that a replica has heard from its source, if only that what it needs is no longer there.
-func answered(rs flavor.ReplicaStatus) bool {
-	return text(rs.Receiver) == "Yes" || flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Purged
+// stranded says that a receiver is not to be tried again: it needs logs that are gone, and after each start nobody would know for a while what its server owes.
+func (r *Repl) stranded(rs flavor.ReplicaStatus) bool {
+	had, _ := r.owed()
+	return had != "" && !strings.HasPrefix(had, lost) && rs.Received == nil && purged(rs)
+}
+
+func purged(rs flavor.ReplicaStatus) bool {
+	return flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Purged
+}
+
+// blank refuses a server that has lost its data and executed nothing since, unless the reign is the shard's first: it may have been chosen for what it had.
+func (r *Repl) blank(ctx context.Context, term uint64) error {
+	if had, _ := r.owed(); had == "" || term <= 1 {
+		return nil
+	}
+	if st, err := r.state(ctx); err != nil || text(st.Executed) != "" {
+		return err
+	}
+	return fmt.Errorf("the server has none of the shard's data. Let a tablet reign that has them (pelorus reparent emergency), or lose them (pelorus tablet start --lose-received): %w", ErrRefused)
 }
 
 // paid says whether the server has applied what it had received, which it must have before it reigns: others may not have it.

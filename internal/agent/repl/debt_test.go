@@ -152,10 +152,18 @@ func TestReceivedIsKept(t *testing.T) {
 }
 
 // TestReignWithoutTheRest: a server that has lost what it had received reigns where commits need no acknowledgement, since nobody else may ever have the rest.
+// One that has nothing at all does not.
 func TestReignWithoutTheRest(t *testing.T) {
 	s := newSite(t, servers.MariaDB, 1, credentials.Generate())
 	s.rp.Remember(&notebook{had: "?0-9-99"})
-	reign := repl.Reign{Term: 2, Alias: "zone1-1", Database: "shop", SemiSync: true}
+	reign := repl.Reign{Term: 2, Alias: "zone1-1", Database: "shop"}
+	if _, err := s.rp.Promote(t.Context(), reign); !errors.Is(err, repl.ErrRefused) {
+		t.Errorf("it is empty: %v", err)
+	}
+	if err := s.db.Exec(t.Context(), "CREATE DATABASE earlier"); err != nil {
+		t.Fatal(err)
+	}
+	reign.SemiSync = true
 	if _, err := s.rp.Promote(t.Context(), reign); !errors.Is(err, repl.ErrRefused) {
 		t.Errorf("others may have what it lacks: %v", err)
 	}

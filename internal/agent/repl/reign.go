@@ -92,6 +92,9 @@ func (r *Repl) Promote(ctx context.Context, reign Reign) (position string, err e
 	if _, err := r.quiesce(ctx, nil); err != nil {
 		return "", err
 	}
+	if err := r.blank(ctx, reign.Term); err != nil {
+		return "", err
+	}
 	if reign.SemiSync {
 		if err := r.paid(ctx); err != nil {
 			return "", err

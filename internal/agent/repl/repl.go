@@ -324,7 +324,7 @@ func (r *Repl) keepRunning(ctx context.Context, rs flavor.ReplicaStatus, src Sou
 	}
 	start := applier && !halt && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) && !(src.HoldReceiver && r.discards(rs))
 	failing := receiver && num(rs.LastIOErrno) != 0 || applier && num(rs.LastSQLErrno) != 0
-	if (receiver || start) && (!failing || r.mayKick()) {
+	if (receiver && !r.stranded(rs) || start) && (!failing || r.mayKick()) {
 		if receiver {
 			do = append(do, r.fl.StartReceiver())
 		}

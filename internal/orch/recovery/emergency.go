@@ -174,6 +174,11 @@ func (c *contest) checkEvidence(best string, force bool) error {
 	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True {
 		return nil
 	}
+	if c.mute[best] != "" && c.all[best].Empty() { // whatever the durability: not only the last commits would be lost
+		if err := c.missing("whether the shard's data may be given up: "+best+" has none of them", force); err != nil {
+			return err
+		}
+	}
 	silent := c.silent(best)
 	if len(silent) == 0 {
 		return nil

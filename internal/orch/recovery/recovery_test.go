@@ -288,6 +288,32 @@ func TestEmergencyWithoutSemiSync(t *testing.T) {
 	}
 }
 
+// TestEmptiedReplica: one that has lost its disk counts by what it owes, and does not reign without force also where commits need no acknowledgement.
+func TestEmptiedReplica(t *testing.T) {
+	for flavor, upto := range map[string]string{"mysql": uOld + ":1-", "mariadb": "0-101-"} {
+		nothing, little, much := "", upto+"8", upto+"10"
+		whole, silent := received(upto+"9", upto+"9"), recovery.Received{Err: "no answer"}
+		for _, tt := range []struct {
+			other       recovery.Received
+			owed        *string
+			none, force bool
+			want        string
+		}{
+			{other: whole}, {other: whole, owed: &much}, {other: whole, owed: &little, want: one}, {other: whole, force: true, want: one},
+			{other: whole, none: true, want: one}, {other: silent, none: true}, {other: silent, none: true, force: true, want: two},
+		} {
+			s := world(flavor, nil)
+			if tt.none {
+				s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
+			}
+			ev := recovery.Evidence{Stopped: map[string]recovery.Received{one: tt.other, two: {Applied: &nothing, Owed: tt.owed, Incomplete: true}}}
+			if plan, err := recovery.Emergency(s, ev, "", tt.force); plan.New != tt.want || errcode.Has(err, errcode.EvidenceMissing) != (tt.want == "") {
+				t.Errorf("%s, %+v: %q, %v", flavor, tt, plan.New, err)
+			}
+		}
+	}
+}
+
 func TestOnlyReplicasReign(t *testing.T) {
 	s := world("mysql", nil)
 	for _, alias := range []string{one, two} {
