@@ -87,6 +87,9 @@ func (p *Pick) Rows(r Range) string {
 	return "SELECT " + out + p.table.from() + p.table.where(r)
 }
 
+// RowsAt is Rows for the rows at some places, at least one.
+func (p *Pick) RowsAt(at ...Place) string { return p.Rows(Range{}) + p.table.whereAt(at) }
+
 // names are the columns, text in UTF-8.
 func (p *Pick) names() []string {
 	out := make([]string, len(p.columns))

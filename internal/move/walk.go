@@ -60,6 +60,12 @@ func (t *Table) ReadOnly(at ...Place) string { return t.read() + t.whereAt(at) }
 // whereAt is the condition for the rows at some places.
 func (t *Table) whereAt(at []Place) string {
 	names, any := t.quotedKey(), make([]string, len(at))
+	if t.counted() { // servers make less work of a list
+		for i, p := range at {
+			any[i] = p[0]
+		}
+		return " WHERE " + names[0] + " IN (" + strings.Join(any, ", ") + ")"
+	}
 	for i, p := range at {
 		any[i] = t.is(names, p, nil)
 	}

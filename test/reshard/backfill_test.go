@@ -6,27 +6,57 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/test/cluster"
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestBackfill: a lookup vindex is made for a table that has rows and is written to, and finds all of them.
+// backfillTime is for what takes seconds on an idle machine, and rests for longer the busier that is.
+const backfillTime = 3 * time.Minute
+
+// besiege runs a statement in several sessions, over and over, until what it returns is called: when one has ended, another has waited for its locks already.
+func (b *bed) besiege(statement string) (release func()) {
+	ctx, stop := context.WithCancel(b.t.Context())
+	var work sync.WaitGroup
+	for range hands {
+		work.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := b.db.Exec(statement); err != nil {
+					b.t.Errorf("%s: %v", statement, err)
+					return
+				}
+			}
+		})
+	}
+	return func() { stop(); work.Wait() }
+}
+
+// TestBackfill: a lookup vindex is made for a table that has rows and is written to, and finds all of them, also one that is never without a lock.
 func TestBackfill(t *testing.T) {
+	const hot = 1 << 40 // beyond the rows of the model
 	for _, family := range servers.Families() {
 		t.Run(family, func(t *testing.T) {
 			t.Parallel()
 			b := &bed{t: t, Cluster: cluster.Start(t, cluster.Options{Family: family, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=0"}})}
 			b.db = b.DB("shop")
-			b.Pelorus("schema", "apply", "shop", "--sql", itemDDL+"")
+			b.Pelorus("schema", "apply", "shop", "--sql", itemDDL)
 			b.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 			fill(t, b.db, ballast)
+			b.exec(fmt.Sprintf("INSERT INTO item VALUES (%d, 'hot', 0, '')", hot))
 			b.Pelorus("schema", "apply", "shop", "--sql", "CREATE TABLE item_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, PRIMARY KEY (name, keyspace_id))")
 			b.exec("ALTER VSCHEMA CREATE VINDEX text USING xxhash", "ALTER VSCHEMA ON item_name ADD VINDEX text(name)",
 				"ALTER VSCHEMA CREATE VINDEX by_name USING consistent_lookup WITH owner=item, table=shop.item_name, from=name, to=keyspace_id, write_only=true",
 				"ALTER VSCHEMA ON item ADD VINDEX by_name(name)")
 			m := startModel(t, b.db, ballast)
-			b.Pelorus("backfill", "shop.by_name", "--wait")
+			release := b.besiege(fmt.Sprint("UPDATE item SET n = n + 1 + SLEEP(0.05) WHERE id = ", hot))
+			defer release()
+			b.PelorusWithin(backfillTime, "backfill", "shop.by_name", "--wait")
+			release()
+			if n := b.count("SELECT COUNT(*) FROM item_name WHERE name = 'hot'"); n != 1 {
+				t.Errorf("the row that was always locked has %d lookup rows", n)
+			}
+			b.exec(fmt.Sprint("DELETE FROM item WHERE id = ", hot))
 			b.WaitFor("the vindex is used", func() error {
 				if plan := b.Pelorus("explain", "--keyspace=shop", "SELECT id FROM item WHERE name = 'item 5'"); !strings.Contains(plan, "by_name") {
 					return fmt.Errorf("the plan is %s", plan)
@@ -90,7 +120,7 @@ func TestBackfillRestless(t *testing.T) {
 					t.Errorf("%s: %v", out, err)
 				}
 			})
-			b.Pelorus("backfill", "shop.by_name", "--wait")
+			b.PelorusWithin(backfillTime, "backfill", "shop.by_name", "--wait")
 			stop()
 			work.Wait()
 			t.Logf("%d rows changed", changed)

@@ -3,9 +3,12 @@ package backfill
 import (
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
@@ -18,53 +21,118 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestAddLocked: no lookup row is added whose owner's row was not locked all the time: it may be gone.
-func TestAddLocked(t *testing.T) {
+// bed is a filler on one server, which has the rows a, b and c and none of their lookup rows, and an application's session there.
+type bed struct {
+	*filler
+	t   *testing.T
+	app *server
+}
+
+func newBed(t *testing.T, s *real.Server) *bed {
+	b := &bed{t: t}
+	store := mem.New()
+	t.Cleanup(func() { store.Close() })
+	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
+	shard := &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true)}
+	b.must(tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: shard.Keyspace}))
+	b.must(tp.CreateShard(t.Context(), shard))
+	dial := func() *server {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
+		b.must(err)
+		t.Cleanup(func() { c.Close() })
+		on := &server{c, &servers.Primary{Shard: shard}}
+		b.exec(on, session...)
+		return on
+	}
+	b.app = dial()
+	b.exec(b.app, "DROP DATABASE IF EXISTS shop", "CREATE DATABASE shop", "USE shop",
+		"CREATE TABLE item_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, PRIMARY KEY (name, keyspace_id))",
+		"CREATE TABLE item (no INT PRIMARY KEY, id INT NOT NULL, name VARCHAR(50) NOT NULL)", "INSERT INTO item VALUES (1, 1, 'a'), (2, 2, 'b'), (3, 3, 'c')")
+	by, err := vindex.New("consistent_lookup", "by_name", map[string]string{"table": "item_name", "from": "name", "to": "keyspace_id"}, vindex.Options{})
+	b.must(err)
+	hash, err := vindex.New("xxhash", "hash", nil, vindex.Options{})
+	b.must(err)
+	tables, err := diff.Tables(t.Context(), b.app, "shop", []string{"item"})
+	b.must(err)
+	keyspace := &vschema.Keyspace{Name: "shop"}
+	owner := &vschema.Table{Name: "item", Keyspace: keyspace, ColumnVindexes: []vschema.ColumnVindex{{Vindex: hash, Columns: []string{"id"}}}}
+	b.filler = &filler{
+		subject: &subject{owner: owner, by: by.(vindex.Lookup), table: &vschema.Table{Keyspace: keyspace}},
+		job:     &job{Deps: Deps{Deps: moves.Deps{Topo: tp}}}, own: tables[0], conn: dial(), homes: []*server{dial()}, database: "shop",
+	}
+	b.place, err = b.own.Placement(hash, []string{"id"})
+	b.must(err)
+	b.pick, err = b.own.Pick([]string{"id", "name"})
+	b.must(err)
+	return b
+}
+
+func (b *bed) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func (b *bed) exec(on *server, statements ...string) {
+	b.t.Helper()
+	for _, sql := range statements {
+		_, err := on.Exec(b.t.Context(), sql)
+		b.must(err)
+	}
+}
+
+// walk goes through the rows as it is done after so many walks.
+func (b *bed) walk(walks int, wantAdded bool) {
+	b.t.Helper()
+	b.added = false
+	if next, err := b.part(b.t.Context(), done{Walks: walks}); err != nil || next != nil || b.added != wantAdded {
+		b.t.Fatalf("the walk has ended at %v and added rows: %v (%v)", next, b.added, err)
+	}
+}
+
+func (b *bed) wantFound(names ...string) {
+	b.t.Helper()
+	_, rows, err := b.homes[0].QueryAll(b.t.Context(), "SELECT GROUP_CONCAT(name ORDER BY name) FROM shop.item_name")
+	if err != nil || rows[0][0].String() != strings.Join(names, ",") {
+		b.t.Errorf("the lookup rows are %s (%v), want %s", rows, err, names)
+	}
+}
+
+// TestAdd: lookup rows are added for the rows that are there, whatever happens to these meanwhile.
+func TestAdd(t *testing.T) {
 	real.ForEach(t, func(t *testing.T, s *real.Server) {
-		store := mem.New()
-		defer store.Close()
-		tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
-		shard := &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true)}
-		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: shard.Keyspace}); err != nil {
-			t.Fatal(err)
-		}
-		if err := tp.CreateShard(t.Context(), shard); err != nil {
-			t.Fatal(err)
-		}
-		dial := func() *server {
-			c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
-			if err != nil {
-				t.Fatal(err)
+		t.Run("the lock is lost", func(t *testing.T) {
+			b := newBed(t, s)
+			b.must(b.add(t.Context(), b.homes[0], []entry{{"('a')", "('a', 0x01)"}}))
+			b.exec(b.app, fmt.Sprint("KILL ", b.conn.ConnectionID()))
+			if err := b.add(t.Context(), b.homes[0], []entry{{"('b')", "('b', 0x01)"}}); err == nil {
+				t.Error("a lookup row was added after the lock on its owner's row was lost")
 			}
-			t.Cleanup(func() { c.Close() })
-			return &server{c, &servers.Primary{Shard: shard}}
-		}
-		by, err := vindex.New("consistent_lookup", "by_name", map[string]string{"table": "item_name", "from": "name", "to": "keyspace_id"}, vindex.Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		to := dial()
-		for _, sql := range []string{"CREATE DATABASE shop", "CREATE TABLE shop.item_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, PRIMARY KEY (name, keyspace_id))"} {
-			if _, err := to.Exec(t.Context(), sql); err != nil {
-				t.Fatal(err)
-			}
-		}
-		f := &filler{
-			subject: &subject{owner: &vschema.Table{Name: "item", Keyspace: &vschema.Keyspace{Name: "shop"}}, by: by.(vindex.Lookup)},
-			job:     &job{Deps: Deps{Deps: moves.Deps{Topo: tp}}}, conn: dial(), database: "shop",
-		}
-		if err := f.add(t.Context(), to, []entry{{"('a')", "('a', 0x01)"}}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := to.Exec(t.Context(), fmt.Sprint("KILL ", f.conn.ConnectionID())); err != nil {
-			t.Fatal(err)
-		}
-		if err := f.add(t.Context(), to, []entry{{"('b')", "('b', 0x01)"}}); err == nil {
-			t.Error("a lookup row was added after the lock on its owner's row was lost")
-		}
-		_, rows, err := to.QueryAll(t.Context(), "SELECT name FROM shop.item_name")
-		if err != nil || len(rows) != 1 || rows[0][0].String() != "a" {
-			t.Errorf("the lookup rows are %s (%v), want a", rows, err)
-		}
+			b.wantFound("a")
+		})
+		t.Run("rows move and go before they are locked", func(t *testing.T) {
+			b := newBed(t, s)
+			rows, err := b.read(t.Context(), b.pick.Rows(move.Range{}))
+			b.must(err)
+			b.exec(b.app, "UPDATE item SET no = 9 WHERE no = 1", "DELETE FROM item WHERE no = 2", "UPDATE item SET no = 1 WHERE no = 3")
+			b.must(b.chase(t.Context(), move.Range{}, rows))
+			b.wantFound("a", "c")
+		})
+		t.Run("a row is being inserted", func(t *testing.T) {
+			b := newBed(t, s)
+			b.exec(b.app, "BEGIN", "INSERT INTO item VALUES (4, 4, 'd')")
+			b.walk(0, true)
+			b.wantFound("a", "b", "c")
+		})
+		t.Run("later walks lock only where rows lack", func(t *testing.T) {
+			b := newBed(t, s)
+			b.walk(0, true)
+			b.exec(b.app, "DELETE FROM item_name WHERE name = 'b'")
+			b.walk(1, true)
+			b.exec(b.app, "BEGIN", "DELETE FROM item")
+			b.walk(2, false)
+			b.wantFound("a", "b", "c")
+		})
 	})
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -29,10 +28,6 @@ const (
 	part, rest = 500, 0.5
 	// saveEvery is how often the place is written down.
 	saveEvery = 5 * time.Second
-	// lockTries is how often a part is tried whose rows others are writing to, lockPause how long they get in between: they may wait for this one, on another server.
-	lockTries, lockPause = 1000, 50 * time.Millisecond
-	// errLockWait, errDeadlock and errNoWait are the servers' answers then.
-	errLockWait, errDeadlock, errNoWait = 1205, 1213, 3572
 	// walks is how often a shard's rows are gone through at most.
 	walks = 10
 	// factAt, followed by a shard, is the last row that was done there.
@@ -178,7 +173,7 @@ func (f *filler) run(ctx context.Context, p *servers.Primary) (err error) {
 			return refused("%d times there were rows of table %s without lookup rows: a statement changes their primary keys all the time, or a gateway that does not reach etcd writes without knowing the vindex. Stop it, and begin anew", walks, f.owner)
 		}
 		began := time.Now()
-		next, err := f.part(ctx, at.After)
+		next, err := f.part(ctx, at)
 		if err != nil {
 			return err
 		}
@@ -254,63 +249,6 @@ func (f *filler) note(ctx context.Context, shard string, at done) error {
 	}
 	f.saved = time.Now()
 	return f.work.Save(ctx)
-}
-
-// part adds the lookup rows of the next rows, and returns the last of them; nil at the end of the table. As long as the rows are locked nobody takes their lookup rows away.
-func (f *filler) part(ctx context.Context, after move.Place) (next move.Place, err error) {
-	for try := 1; ; try++ {
-		var n int
-		next, n, err = f.once(ctx, after)
-		answer, ok := errors.AsType[*wire.MySQLError](err)
-		if busy := ok && slices.Contains([]uint16{errLockWait, errDeadlock, errNoWait}, answer.Errno); !busy || try == lockTries {
-			f.rows += int64(n)
-			return next, err
-		}
-		if err := pause(ctx, lockPause); err != nil {
-			return nil, err
-		}
-	}
-}
-
-func (f *filler) once(ctx context.Context, after move.Place) (next move.Place, n int, err error) {
-	_, last, err := f.conn.QueryAll(ctx, f.own.Next(after, part))
-	if err != nil {
-		return nil, 0, err
-	}
-	if len(last) > 0 {
-		next = f.own.PlaceOf(client.Raw(last[0]))
-	}
-	if _, err := f.conn.Exec(ctx, "BEGIN"); err != nil {
-		return nil, 0, err
-	}
-	defer func() {
-		_, ended := f.conn.Exec(ctx, "ROLLBACK") // nothing was changed there
-		err = errors.Join(err, ended)
-	}()
-	lock := " FOR SHARE NOWAIT"
-	if f.conn.IsMariaDB() {
-		lock = " LOCK IN SHARE MODE NOWAIT"
-	}
-	_, rows, err := f.conn.QueryAll(ctx, f.pick.Rows(move.Range{After: after, Upto: next})+lock)
-	if err != nil {
-		return nil, 0, err
-	}
-	lists := make([][]entry, len(f.homes))
-	for _, row := range rows {
-		e, home, err := f.entry(client.Raw(row))
-		if err != nil {
-			return nil, 0, run.NeverHeals(err)
-		}
-		if home >= 0 {
-			lists[home] = append(lists[home], e)
-		}
-	}
-	for i, list := range lists {
-		if err := f.add(ctx, f.homes[i], list); err != nil {
-			return nil, 0, err
-		}
-	}
-	return next, len(rows), f.reigns(ctx, f.conn)
 }
 
 // entry is a row of the lookup table, as literals: the values by which rows are found, and all of the row.
@@ -416,36 +354,51 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 
 // insert inserts rows that are not there, and sees that all of them are there then: of a unique vindex a value may have but one. It returns how many are new.
 func (f *filler) insert(ctx context.Context, to *server, list []entry) (added uint64, err error) {
-	t := f.by.Table()
-	columns := make([]string, 0, len(t.FromColumns)+1)
-	for _, c := range append(slices.Clone(t.FromColumns), t.ToColumn) {
-		columns = append(columns, value.Ident(c))
-	}
-	all := make([]string, len(list))
-	for i, e := range list {
-		all[i] = e.all
-	}
-	names, table := strings.Join(columns, ", "), value.Ident(f.database)+"."+value.Ident(t.Name)
-	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+names+") VALUES "+strings.Join(all, ", ")+" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
+	table, columns := f.lookup()
+	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+strings.Join(columns, ", ")+") VALUES "+tuples(list)+" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
 	if err != nil {
 		return 0, err
 	}
-	count := func(which string) (string, error) {
-		_, rows, err := to.QueryAll(ctx, "SELECT COUNT(*) FROM "+table+" WHERE ("+names+") IN ("+which+")")
-		if err != nil {
-			return "", err
-		}
-		return rows[0][0].String(), nil
+	if ok.Affected == uint64(len(list)) {
+		return ok.Affected, nil
 	}
-	if n, err := count(strings.Join(all, ", ")); err != nil || n == strconv.Itoa(len(list)) {
+	if n, err := f.count(ctx, to, list...); err != nil || n == len(list) {
 		return ok.Affected, err
 	}
 	for _, e := range list { // some may be equal for the server, and one is there for all of them
-		if n, err := count(e.all); err != nil || n == "0" {
+		if n, err := f.count(ctx, to, e); err != nil || n == 0 {
 			return 0, cmp.Or(err, f.twice(e.from))
 		}
 	}
 	return ok.Affected, nil
+}
+
+// count is how many of some lookup rows, at least one, are there.
+func (f *filler) count(ctx context.Context, on *server, list ...entry) (int, error) {
+	table, columns := f.lookup()
+	names := strings.Join(columns, ", ")
+	_, rows, err := on.QueryAll(ctx, "SELECT COUNT(DISTINCT "+names+") FROM "+table+" WHERE ("+names+") IN ("+tuples(list)+")")
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(rows[0][0].String())
+}
+
+// lookup is the lookup table and the columns of an entry, quoted.
+func (f *filler) lookup() (table string, columns []string) {
+	t := f.by.Table()
+	for _, c := range append(slices.Clone(t.FromColumns), t.ToColumn) {
+		columns = append(columns, value.Ident(c))
+	}
+	return value.Ident(f.database) + "." + value.Ident(t.Name), columns
+}
+
+func tuples(list []entry) string {
+	all := make([]string, len(list))
+	for i, e := range list {
+		all[i] = e.all
+	}
+	return strings.Join(all, ", ")
 }
 
 func (f *filler) twice(what string) error {
