@@ -209,7 +209,7 @@ func (a *Agent) initialise(ctx context.Context, d duty.Duty, role mysqld.Role) e
 		return fmt.Errorf("the data directory %s of the shard's primary is gone: put it back, or let another tablet reign: pelorus reparent emergency", a.srv.DataDir())
 	}
 	if newcomer := a.isNewcomer(ctx); d.Primary != "" && !newcomer {
-		if err := errors.Join(a.memory.Learn(d.Term, ""), repl.Emptied(a.memory)); err != nil {
+		if err := errors.Join(a.memory.Learn(d.Term, ""), repl.LosesData(a.memory), a.memory.Change(func(s *memory.State) { s.Emptied = true })); err != nil {
 			return err
 		}
 	}

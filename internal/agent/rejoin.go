@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
@@ -18,6 +19,7 @@ const replaceTime = 12 * time.Minute
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
 		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA, Tablet: tablet{a}, Log: a.log,
+		Parting: func() error { return repl.LosesData(a.memory) },
 	})
 }
 

@@ -28,6 +28,8 @@ type bed struct {
 	// asked is how often it was asked whether the data may go, kept the answer.
 	asked int
 	kept  error
+	// parted says that the agent was told that the data go.
+	parted bool
 }
 
 func newBed(t *testing.T) *bed {
@@ -69,6 +71,7 @@ func (b *bed) open(rec record) *Cloner {
 	b.t.Helper()
 	c := &Cloner{cfg: Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket()}), Log: slog.New(slog.DiscardHandler),
+		Parting: func() error { b.parted = true; return nil },
 		Release: func(context.Context) error {
 			b.asked++
 			return b.kept
@@ -133,6 +136,9 @@ func TestBrokenOffAnywhere(t *testing.T) {
 					return nil
 				}
 				err := life(c)
+				if tt.phase == ready && b.whose("data") == "theirs" && !b.parted {
+					t.Errorf("before change %d: the copy is in place, and the agent does not know that the server may have had more", point)
+				}
 				if died := errors.Is(err, errDied); err != nil && !died {
 					t.Fatalf("before change %d: %v", point, err)
 				} else if !died && point < tt.changes {

@@ -112,6 +112,9 @@ func (c *Cloner) swap(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := c.cfg.Parting(); err != nil {
+		return err
+	}
 	if err := c.rename(fresh, data); err != nil {
 		return err
 	}

@@ -35,6 +35,8 @@ type State struct {
 	// Debt is what the server had received and may have lost, as package repl writes it; DebtTerm the newest term at that time.
 	Debt     string `json:"debt,omitempty"`
 	DebtTerm uint64 `json:"debt_term,omitempty"`
+	// Emptied says that the debt comes from the loss of all data. It ends with the debt.
+	Emptied bool `json:"emptied,omitempty"`
 	// Start is when an adopted server was started, by its own clock, when it was last looked at.
 	Start string `json:"start,omitempty"`
 	// Stopped says that the server was told to stay down.
@@ -228,8 +230,11 @@ func (m *Memory) Owe(had string) error {
 	if s := m.State(); s.Debt == had && (had == "" || s.DebtTerm == s.Term) {
 		return nil // it need not wait for who is writing just now
 	}
-	return m.Change(func(s *State) { s.Debt, s.DebtTerm = had, s.Term })
+	return m.Change(func(s *State) { s.Debt, s.DebtTerm, s.Emptied = had, s.Term, s.Emptied && had != "" })
 }
+
+// Emptied returns State.Emptied.
+func (m *Memory) Emptied() bool { return m.State().Emptied }
 
 // Start returns State.Start.
 func (m *Memory) Start() string { return m.State().Start }

@@ -20,6 +20,8 @@ type Debts interface {
 	// Owed is what was given to Owe last, and the newest term at that time.
 	Owed() (had string, term uint64)
 	Owe(had string) error
+	// Emptied says that what is owed was lost together with all other data.
+	Emptied() bool
 	// Start is when a server of somebody else's was started, as Started was told last; empty if it never was.
 	Start() string
 	Started(at string) error
@@ -30,8 +32,8 @@ type Debts interface {
 // lost nothing and receives.
 const lost = "?"
 
-// Emptied remembers, before a server gets a new data directory, that nobody knows what it had received.
-func Emptied(d Debts) error { return d.Owe(lost) }
+// LosesData remembers, before a server gets an empty data directory or a copy of another's, that nobody knows what it had received.
+func LosesData(d Debts) error { return d.Owe(lost) }
 
 // boundTime is how long the source may take to say where it is: four round trips. Other operations on the server wait meanwhile.
 const boundTime = 2 * time.Second
@@ -72,6 +74,7 @@ func Owed(had string, has Progress) *string {
 // ReportOwed adds to a status what its server lacks of what it had received.
 func ReportOwed(d Debts, s *tabletv1.FullStatus) {
 	had, _ := d.Owed()
+	s.Replication.Emptied = new(d.Emptied())
 	has := Progress{Received: s.Replication.Received, Applied: s.Replication.Applied}
 	if s.Replication.Configured != nil && !s.Replication.GetConfigured() {
 		has = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
@@ -203,7 +206,7 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 		if r.fl.IsMariaDB() { // what it has executed and not logged, as before it was adopted, no replica ever gets
 			at = st.BinlogPos
 		}
-		if err != nil || at == nil {
+		if err != nil || at == nil || *at == "" && src.Term > 1 { // a source with nothing has lost its data too
 			return nil
 		}
 		bound = *at

@@ -48,6 +48,7 @@ type notebook struct{ had, start string }
 
 func (n *notebook) Owed() (string, uint64)  { return n.had, 1 }
 func (n *notebook) Owe(had string) error    { n.had = had; return nil }
+func (n *notebook) Emptied() bool           { return false }
 func (n *notebook) Start() string           { return n.start }
 func (n *notebook) Started(at string) error { n.start = at; return nil }
 

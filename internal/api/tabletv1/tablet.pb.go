@@ -2137,8 +2137,10 @@ type ReplicationStatus struct {
 	Owed *string `protobuf:"bytes,21,opt,name=owed" json:"owed,omitempty"`
 	// applier_blocked says that an applier waits for a lock on the whole server or on a table, such as that of a backup.
 	ApplierBlocked *bool `protobuf:"varint,22,opt,name=applier_blocked,json=applierBlocked" json:"applier_blocked,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// emptied says that the server has lost its data directory, and has not fetched all again: it may lack far more than the last commits.
+	Emptied       *bool `protobuf:"varint,23,opt,name=emptied" json:"emptied,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReplicationStatus) Reset() {
@@ -2321,6 +2323,13 @@ func (x *ReplicationStatus) GetOwed() string {
 func (x *ReplicationStatus) GetApplierBlocked() bool {
 	if x != nil && x.ApplierBlocked != nil {
 		return *x.ApplierBlocked
+	}
+	return false
+}
+
+func (x *ReplicationStatus) GetEmptied() bool {
+	if x != nil && x.Emptied != nil {
+		return *x.Emptied
 	}
 	return false
 }
@@ -5481,7 +5490,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x0edisk_read_only\x18\x17 \x01(\bR\fdiskReadOnly\x12C\n" +
 	"\x10disk_blocked_for\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x0ediskBlockedFor\x12G\n" +
 	"\x12commit_blocked_for\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\x10commitBlockedFor\x12!\n" +
-	"\fbinlog_state\x18( \x01(\tR\vbinlogState\"\xcf\x06\n" +
+	"\fbinlog_state\x18( \x01(\tR\vbinlogState\"\xe9\x06\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +
@@ -5513,7 +5522,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x04held\x18\x13 \x01(\bR\x04held\x12/\n" +
 	"\x05delay\x18\x14 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x12\n" +
 	"\x04owed\x18\x15 \x01(\tR\x04owed\x12'\n" +
-	"\x0fapplier_blocked\x18\x16 \x01(\bR\x0eapplierBlocked\"\x88\x03\n" +
+	"\x0fapplier_blocked\x18\x16 \x01(\bR\x0eapplierBlocked\x12\x18\n" +
+	"\aemptied\x18\x17 \x01(\bR\aemptied\"\x88\x03\n" +
 	"\x0eSemiSyncStatus\x12\x1c\n" +
 	"\tavailable\x18\x01 \x01(\bR\tavailable\x12%\n" +
 	"\x0esource_enabled\x18\x02 \x01(\bR\rsourceEnabled\x12'\n" +

@@ -82,7 +82,7 @@ type Replication struct {
 	Delay                     fact.Fact[time.Duration]
 	Held                      fact.Fact[bool]
 	Owed                      fact.Fact[string]
-	ApplierBlocked            fact.Fact[bool]
+	ApplierBlocked, Emptied   fact.Fact[bool]
 }
 
 // SemiSync is SemiSyncStatus as facts.
@@ -285,6 +285,7 @@ func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod), SilentFor: duration(r, "replication.silent_for", m.SilentFor),
 		Held: field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
 		Owed: field(r, "replication.owed", m.Owed), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
+		Emptied: field(r, "replication.emptied", m.Emptied),
 	}
 }
 

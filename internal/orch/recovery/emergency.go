@@ -171,11 +171,13 @@ func (c *contest) checkEvidence(best string, force bool) error {
 	if err := c.checkInherited(best, force); err != nil {
 		return err
 	}
-	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True {
+	// A primary that has nothing vouches for nobody who has lost something: it may have lost its data too.
+	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True && (c.mute[best] == "" || !c.demoted.Empty()) {
 		return nil
 	}
-	if c.mute[best] != "" && c.all[best].Empty() { // whatever the durability: not only the last commits would be lost
-		if err := c.missing("whether the shard's data may be given up: "+best+" has none of them", force); err != nil {
+	// Whatever the durability: not only the last commits would be lost.
+	if c.mute[best] != "" && (c.all[best].Empty() || c.shard.Tablets[best].Status.GetReplication().GetEmptied()) {
+		if err := c.missing("whether the shard's data may be given up: "+best+" has lost them, and has not fetched all again", force); err != nil {
 			return err
 		}
 	}

@@ -294,19 +294,25 @@ func TestEmptiedReplica(t *testing.T) {
 		nothing, little, much := "", upto+"8", upto+"10"
 		whole, silent := received(upto+"9", upto+"9"), recovery.Received{Err: "no answer"}
 		for _, tt := range []struct {
-			other       recovery.Received
-			owed        *string
-			none, force bool
-			want        string
+			other                recovery.Received
+			owed, demoted        *string
+			has                  string
+			none, force, emptied bool
+			want                 string
 		}{
 			{other: whole}, {other: whole, owed: &much}, {other: whole, owed: &little, want: one}, {other: whole, force: true, want: one},
 			{other: whole, none: true, want: one}, {other: silent, none: true}, {other: silent, none: true, force: true, want: two},
+			{other: silent, none: true, demoted: &nothing},
+			{other: silent, none: true, has: little, owed: &much, want: two}, // it was only restarted
+			{other: silent, none: true, has: little, owed: &much, emptied: true}, {other: silent, none: true, has: little, emptied: true},
+			{other: silent, none: true, has: little, emptied: true, demoted: &little, want: two},
 		} {
 			s := world(flavor, nil)
 			if tt.none {
 				s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 			}
-			ev := recovery.Evidence{Stopped: map[string]recovery.Received{one: tt.other, two: {Applied: &nothing, Owed: tt.owed, Incomplete: true}}}
+			s.Tablets[two].Status.Replication.Emptied = &tt.emptied
+			ev := recovery.Evidence{Demoted: tt.demoted, Stopped: map[string]recovery.Received{one: tt.other, two: {Applied: &tt.has, Owed: tt.owed, Incomplete: true}}}
 			if plan, err := recovery.Emergency(s, ev, "", tt.force); plan.New != tt.want || errcode.Has(err, errcode.EvidenceMissing) != (tt.want == "") {
 				t.Errorf("%s, %+v: %q, %v", flavor, tt, plan.New, err)
 			}
