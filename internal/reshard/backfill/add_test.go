@@ -28,7 +28,7 @@ type bed struct {
 	app *server
 }
 
-func newBed(t *testing.T, s *real.Server) *bed {
+func newBed(t *testing.T, s *real.Server, more ...string) *bed {
 	b := &bed{t: t}
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
@@ -41,6 +41,7 @@ func newBed(t *testing.T, s *real.Server) *bed {
 		b.must(err)
 		t.Cleanup(func() { c.Close() })
 		on := &server{c, &servers.Primary{Shard: shard}}
+		b.exec(on, move.Session()...)
 		b.exec(on, session...)
 		return on
 	}
@@ -48,6 +49,7 @@ func newBed(t *testing.T, s *real.Server) *bed {
 	b.exec(b.app, "DROP DATABASE IF EXISTS shop", "CREATE DATABASE shop", "USE shop",
 		"CREATE TABLE item_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, PRIMARY KEY (name, keyspace_id))",
 		"CREATE TABLE item (no INT PRIMARY KEY, id INT NOT NULL, name VARCHAR(50) NOT NULL)", "INSERT INTO item VALUES (1, 1, 'a'), (2, 2, 'b'), (3, 3, 'c')")
+	b.exec(b.app, more...)
 	by, err := vindex.New("consistent_lookup", "by_name", map[string]string{"table": "item_name", "from": "name", "to": "keyspace_id"}, vindex.Options{})
 	b.must(err)
 	hash, err := vindex.New("xxhash", "hash", nil, vindex.Options{})
@@ -118,6 +120,17 @@ func TestAdd(t *testing.T) {
 			b.exec(b.app, "UPDATE item SET no = 9 WHERE no = 1", "DELETE FROM item WHERE no = 2", "UPDATE item SET no = 1 WHERE no = 3")
 			b.must(b.chase(t.Context(), move.Range{}, rows))
 			b.wantFound("a", "c")
+		})
+		t.Run("odd keys", func(t *testing.T) {
+			for _, column := range []string{
+				"DATE DEFAULT '2020-02-30'", "DATETIME DEFAULT '0000-00-00'", "TIMESTAMP(3) DEFAULT '2020-01-01 01:02:03.456'", "VARCHAR(9) CHARSET latin1 DEFAULT 'é '",
+				"BINARY(4) DEFAULT 0xff27", "ENUM('y', 'x') DEFAULT 'x'", "BIT(9) DEFAULT 257", "DECIMAL(9, 3) DEFAULT -1.5", "YEAR DEFAULT 0",
+			} {
+				t.Log(column)
+				b := newBed(t, s, "ALTER TABLE item ADD odd "+column+" NOT NULL, DROP PRIMARY KEY, ADD PRIMARY KEY (odd, no)")
+				b.walk(0, true)
+				b.wantFound("a", "b", "c")
+			}
 		})
 		t.Run("a row is being inserted", func(t *testing.T) {
 			b := newBed(t, s)

@@ -37,7 +37,7 @@ const (
 )
 
 // Whoever waits for a lock gives up soon, and locks no gaps between rows.
-var session = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES'", "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"}
+var session = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'", "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"}
 
 // done is where a shard is.
 type done struct {

@@ -33,6 +33,7 @@ type owned struct {
 // part adds the lookup rows of the next rows, and returns the last of them; nil at the end of the table.
 //
 // The rows are read without locks, and then locked by their keys. A range would have those in it too that are being inserted, at the end of a table without a break; these bring their lookup rows along.
+// One that is coming from another key is found there, or by the next walk.
 func (f *filler) part(ctx context.Context, at done) (move.Place, error) {
 	_, last, err := f.conn.QueryAll(ctx, f.own.Next(at.After, part))
 	if err != nil {
@@ -95,11 +96,11 @@ func (f *filler) chase(ctx context.Context, r move.Range, rows []owned) error {
 		for _, row := range rows {
 			lacking[row.entry] = true
 		}
-		served, err := f.serve(ctx, rows)
+		covered, err := f.cover(ctx, rows)
 		if err != nil {
 			return err
 		}
-		for _, row := range served {
+		for _, row := range covered {
 			delete(lacking, row.entry)
 		}
 		if len(lacking) == 0 {
@@ -113,20 +114,20 @@ func (f *filler) chase(ctx context.Context, r move.Range, rows []owned) error {
 	return nil
 }
 
-// serve adds the lookup rows of what is in the places of some rows now, and returns that. Of a busy table many rows may never be free all at once, so they are halved then.
-func (f *filler) serve(ctx context.Context, rows []owned) ([]owned, error) {
+// cover adds the lookup rows of what is in the places of some rows now, and returns that. Of a busy table many rows may never be free all at once, so they are halved then.
+func (f *filler) cover(ctx context.Context, rows []owned) ([]owned, error) {
 	for try := 1; ; try++ {
-		served, err := f.once(ctx, rows)
+		covered, err := f.once(ctx, rows)
 		answer, ok := errors.AsType[*wire.MySQLError](err)
 		switch {
 		case !ok || !slices.Contains([]uint16{errLockWait, errDeadlock, errNoWait}, answer.Errno):
-			return served, err
+			return covered, err
 		case len(rows) > 1:
-			if served, err = f.serve(ctx, rows[:len(rows)/2]); err != nil {
+			if covered, err = f.cover(ctx, rows[:len(rows)/2]); err != nil {
 				return nil, err
 			}
-			more, err := f.serve(ctx, rows[len(rows)/2:])
-			return append(served, more...), err
+			more, err := f.cover(ctx, rows[len(rows)/2:])
+			return append(covered, more...), err
 		case try == lockTries:
 			return nil, fmt.Errorf("the row (%s) of %s, or its lookup row, stays locked: end the transaction that has it: %w", rows[0].at, f.owner, err)
 		}
@@ -136,8 +137,8 @@ func (f *filler) serve(ctx context.Context, rows []owned) ([]owned, error) {
 	}
 }
 
-// once is one try of serve. As long as the rows are locked nobody takes their lookup rows away. Only a single row is waited for: then no other is kept from applications meanwhile.
-func (f *filler) once(ctx context.Context, rows []owned) (served []owned, err error) {
+// once is one try of cover. As long as the rows are locked nobody takes their lookup rows away. Only a single row is waited for: then no other is kept from applications meanwhile.
+func (f *filler) once(ctx context.Context, rows []owned) (covered []owned, err error) {
 	if _, err := f.conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err
 	}
@@ -156,15 +157,15 @@ func (f *filler) once(ctx context.Context, rows []owned) (served []owned, err er
 	for i, row := range rows {
 		places[i] = row.at
 	}
-	if served, err = f.read(ctx, f.pick.RowsAt(places...)+lock); err != nil {
+	if covered, err = f.read(ctx, f.pick.RowsAt(places...)+lock); err != nil {
 		return nil, err
 	}
-	for i, list := range f.byHome(served) {
+	for i, list := range f.byHome(covered) {
 		if err := f.add(ctx, f.homes[i], list); err != nil {
 			return nil, err
 		}
 	}
-	return served, nil
+	return covered, nil
 }
 
 // read returns those rows of a query of f.pick that are to have a lookup row.
