@@ -19,7 +19,7 @@ const replaceTime = 12 * time.Minute
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
 		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA, Tablet: tablet{a}, Log: a.log,
-		Parting: func() error { return repl.LosesData(a.memory) },
+		BeforeSwap: func() error { return repl.LosesData(a.memory) },
 	})
 }
 

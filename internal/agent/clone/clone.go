@@ -124,9 +124,9 @@ type Config struct {
 	// Release says whether the data of the server, which has ended, may go. It may be asked again after it said so. An error that wraps
 	// ErrKept gives the copy up; after any other the server stays down and it is asked again.
 	Release func(ctx context.Context) error
-	// Parting is called when the server has ended, before the copy takes the place of its data, which may have had more. It may be called again.
-	Parting func() error
-	Log     *slog.Logger
+	// BeforeSwap is called when the server has ended, before the copy takes the place of its data. It may be called again.
+	BeforeSwap func() error
+	Log        *slog.Logger
 	// dies, if set by a test, is asked before each change on the disk; its error is the agent's end there.
 	dies func() error
 }

@@ -71,7 +71,7 @@ func (b *bed) open(rec record) *Cloner {
 	b.t.Helper()
 	c := &Cloner{cfg: Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket()}), Log: slog.New(slog.DiscardHandler),
-		Parting: func() error { b.parted = true; return nil },
+		BeforeSwap: func() error { b.parted = true; return nil },
 		Release: func(context.Context) error {
 			b.asked++
 			return b.kept
@@ -137,7 +137,7 @@ func TestBrokenOffAnywhere(t *testing.T) {
 				}
 				err := life(c)
 				if tt.phase == ready && b.whose("data") == "theirs" && !b.parted {
-					t.Errorf("before change %d: the copy is in place, and the agent does not know that the server may have had more", point)
+					t.Errorf("before change %d: the copy is in place, and the agent was not told", point)
 				}
 				if died := errors.Is(err, errDied); err != nil && !died {
 					t.Fatalf("before change %d: %v", point, err)

@@ -112,7 +112,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.cfg.Parting(); err != nil {
+	if err := c.cfg.BeforeSwap(); err != nil {
 		return err
 	}
 	if err := c.rename(fresh, data); err != nil {

@@ -107,7 +107,7 @@ func TestPreparedOnDonor(t *testing.T) {
 	donor := NewDonor(replica.Server, "root", "", t.TempDir())
 	cfg := Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}), Log: slog.New(slog.DiscardHandler),
-		User: "root", Parting: func() error { return nil }, Release: func(context.Context) error { b.asked++; return nil },
+		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error { b.asked++; return nil },
 	}
 	t.Cleanup(cfg.DB.Close)
 	if err := os.MkdirAll(filepath.Join(b.dir, "server"), 0o750); err != nil {

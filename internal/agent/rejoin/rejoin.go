@@ -66,9 +66,9 @@ type Config struct {
 	DB     *dba.DB
 	DBA    credentials.Login
 	Tablet Tablet
-	// Parting is that of clone.Config.
-	Parting func() error
-	Log     *slog.Logger
+	// BeforeSwap is that of clone.Config.
+	BeforeSwap func() error
+	Log        *slog.Logger
 }
 
 // Rejoin serves the calls about saved transactions and copies. Those that the agent makes itself, between operations on the server,
@@ -100,7 +100,7 @@ func New(cfg Config) (*Rejoin, error) {
 	}
 	var err error
 	r.clones, err = clone.Open(clone.Config{
-		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, User: cfg.DBA.User, Password: cfg.DBA.Password, Release: r.release, Parting: cfg.Parting, Log: cfg.Log,
+		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, User: cfg.DBA.User, Password: cfg.DBA.Password, Release: r.release, BeforeSwap: cfg.BeforeSwap, Log: cfg.Log,
 	})
 	if err != nil {
 		return nil, err

@@ -51,6 +51,8 @@ func (r *Repl) owed() (had string, term uint64) {
 	return r.debts.Owed()
 }
 
+func (r *Repl) emptied() bool { return r.debts != nil && r.debts.Emptied() }
+
 func (r *Repl) owe(had string) error {
 	if r.debts == nil {
 		return nil
@@ -147,7 +149,7 @@ func (r *Repl) forfeit(rs flavor.ReplicaStatus, keeps, held bool) error {
 	case rs.Received != nil && (had == "" || covers(rs.Received, bound)):
 		bound = *rs.Received
 	}
-	if keeps && covers(rs.Received, bound) || covers(rs.Applied, bound) {
+	if keeps && !r.emptied() && covers(rs.Received, bound) || covers(rs.Applied, bound) {
 		return r.owe("")
 	}
 	return r.owe(lost + bound)
@@ -216,7 +218,7 @@ func (r *Repl) Settle(ctx context.Context, src Source) error {
 		return err
 	}
 	switch {
-	case covers(has.Received, bound):
+	case covers(has.Received, bound) && (!r.emptied() || covers(has.Applied, bound)): // else a restart of MariaDB could lose nearly all again
 		return r.owe("")
 	case had == lost:
 		return r.owe(more + bound)

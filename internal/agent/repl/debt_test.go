@@ -44,11 +44,14 @@ func TestOwed(t *testing.T) {
 }
 
 // notebook remembers what a server had received, in term 1.
-type notebook struct{ had, start string }
+type notebook struct {
+	had, start string
+	emptied    bool
+}
 
 func (n *notebook) Owed() (string, uint64)  { return n.had, 1 }
 func (n *notebook) Owe(had string) error    { n.had = had; return nil }
-func (n *notebook) Emptied() bool           { return false }
+func (n *notebook) Emptied() bool           { return n.emptied }
 func (n *notebook) Start() string           { return n.start }
 func (n *notebook) Started(at string) error { n.start = at; return nil }
 
@@ -98,6 +101,12 @@ func TestReceivedIsKept(t *testing.T) {
 	if _, err := r.rp.Follow(ctx, p.source()); err != nil {
 		t.Fatal(err)
 	}
+	until(t, "the row to be received again", func() bool { return received() == has })
+	book.emptied = true
+	if err := r.rp.Settle(ctx, p.source()); err != nil || book.had == "" {
+		t.Errorf("one that had lost all its data owes nothing before it has applied them (%v)", err)
+	}
+	book.emptied = false
 	until(t, "it to have all again", func() bool {
 		if err := r.rp.Settle(ctx, p.source()); err != nil {
 			t.Fatal(err)

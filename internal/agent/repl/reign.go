@@ -95,7 +95,7 @@ func (r *Repl) Promote(ctx context.Context, reign Reign) (position string, err e
 	if err := r.blank(ctx, reign.Term); err != nil {
 		return "", err
 	}
-	if reign.SemiSync || r.debts != nil && r.debts.Emptied() {
+	if reign.SemiSync || r.emptied() {
 		if err := r.paid(ctx); err != nil {
 			return "", err
 		}

@@ -176,7 +176,7 @@ func (c *contest) checkEvidence(best string, force bool) error {
 		return nil
 	}
 	// Whatever the durability: not only the last commits would be lost.
-	if c.mute[best] != "" && (c.all[best].Empty() || c.shard.Tablets[best].Status.GetReplication().GetEmptied()) {
+	if c.mute[best] != "" && (c.all[best].Empty() || c.emptied(best)) {
 		if err := c.missing("whether the shard's data may be given up: "+best+" has lost them, and has not fetched all again", force); err != nil {
 			return err
 		}
@@ -186,6 +186,11 @@ func (c *contest) checkEvidence(best string, force bool) error {
 		return nil
 	}
 	return c.missing("whether one of these alone has acknowledged transactions: "+strings.Join(silent, ", "), force)
+}
+
+// emptied says that a replica is known to have lost its data directory, and not to have all again.
+func (c *contest) emptied(alias string) bool {
+	return c.shard.Tablets[alias].Status.GetReplication().GetEmptied()
 }
 
 // missing refuses for want of evidence, or with force notes it.
@@ -398,6 +403,11 @@ func (c *contest) choose(asked string, force bool) (next, from string, err error
 	if err := c.checkEvidence(whole, force); err != nil {
 		return "", "", err
 	}
+	if owed := c.owed[best]; c.emptied(best) && owed.Known() && covers(c.all[whole], owed) != fact.True { // its agent would not open it
+		if err := c.missing("where "+best+" can fetch the rest of what it has lost, up to "+owed.String(), force); err != nil {
+			return "", "", err
+		}
+	}
 	return best, from, c.checkComplete(whole, force)
 }
 
@@ -424,7 +434,7 @@ func (c *contest) errant(alias string) bool {
 	return certain != ""
 }
 
-// wins says whether a is the better primary than b: further, or as far and asked for, or one that gets on with applying, or preferred by
+// wins says whether a is the better primary than b: further, or as far and asked for, or one that has not lost its data, or that gets on with applying, or preferred by
 // its promotion rule, or in the lost primary's cell, or with less left to apply.
 func (c *contest) wins(a, b, asked, cell string) bool {
 	switch gtid.Compare(c.all[a], c.all[b]) {
@@ -433,6 +443,9 @@ func (c *contest) wins(a, b, asked, cell string) bool {
 	case gtid.Equal:
 		if asked == a || asked == b {
 			return asked == a
+		}
+		if x, y := c.emptied(a), c.emptied(b); x != y {
+			return y
 		}
 		if x, y := c.shard.Tablets[a].heldUp(), c.shard.Tablets[b].heldUp(); x != y {
 			return y

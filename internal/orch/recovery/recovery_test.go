@@ -306,6 +306,7 @@ func TestEmptiedReplica(t *testing.T) {
 			{other: silent, none: true, has: little, owed: &much, want: two}, // it was only restarted
 			{other: silent, none: true, has: little, owed: &much, emptied: true}, {other: silent, none: true, has: little, emptied: true},
 			{other: silent, none: true, has: little, emptied: true, demoted: &little, want: two},
+			{other: silent, none: true, has: little, emptied: true, demoted: &little, owed: &much},
 		} {
 			s := world(flavor, nil)
 			if tt.none {
@@ -315,6 +316,15 @@ func TestEmptiedReplica(t *testing.T) {
 			ev := recovery.Evidence{Demoted: tt.demoted, Stopped: map[string]recovery.Received{one: tt.other, two: {Applied: &tt.has, Owed: tt.owed, Incomplete: true}}}
 			if plan, err := recovery.Emergency(s, ev, "", tt.force); plan.New != tt.want || errcode.Has(err, errcode.EvidenceMissing) != (tt.want == "") {
 				t.Errorf("%s, %+v: %q, %v", flavor, tt, plan.New, err)
+			}
+		}
+		for emptied, want := range map[string]string{one: two, two: one} {
+			s := world(flavor, nil)
+			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
+			s.Tablets[emptied].Status.Replication.Emptied = new(true)
+			ev := recovery.Evidence{Stopped: map[string]recovery.Received{want: received(little, little), emptied: {Applied: &little, Owed: &much, Incomplete: true}}}
+			if plan, err := recovery.Emergency(s, ev, "", false); plan.New != want {
+				t.Errorf("%s, beside the emptied %s, which is as far: %q, %v", flavor, emptied, plan.New, err)
 			}
 		}
 	}
