@@ -43,6 +43,7 @@ type Reader struct {
 	term, line, start      []byte
 	enclosed, escape       byte
 	hasEnclosed, hasEscape bool
+	marked                 [256]bool // bytes with which something may begin that is no data
 	fields                 []Field
 	spans                  []span
 	buf                    []byte
@@ -70,6 +71,11 @@ func NewReader(in io.Reader, f Format) (*Reader, error) {
 	}
 	if f.FieldsEscaped != "" {
 		r.escape, r.hasEscape = f.FieldsEscaped[0], true
+	}
+	for _, text := range []string{f.FieldsTerminated, f.LinesTerminated, f.FieldsEnclosed, f.FieldsEscaped} {
+		if text != "" {
+			r.marked[text[0]] = true
+		}
 	}
 	return r, nil
 }
@@ -180,6 +186,9 @@ func (r *Reader) field() (null, last bool, err error) {
 		if err := r.room(len(r.buf)); err != nil {
 			return false, false, err
 		}
+		if r.plain() {
+			continue
+		}
 		if !quoted {
 			if r.at(r.line) {
 				last = true
@@ -220,6 +229,18 @@ func (r *Reader) field() (null, last bool, err error) {
 	text := r.buf[from:]
 	null = sawN && len(text) == 1 || r.hasEnclosed && !quoted && string(text) == "NULL"
 	return null, last, nil
+}
+
+// plain takes those of the next bytes that are there already and can only be data, as far as the row has room and one more, and says whether there were any.
+func (r *Reader) plain() bool {
+	p, _ := r.r.Peek(min(r.r.Buffered(), max(0, r.allowed-len(r.buf))+1)) // what is buffered can be had
+	n := 0
+	for n < len(p) && !r.marked[p[n]] {
+		n++
+	}
+	r.buf = append(r.buf, p[:n]...)
+	_, _ = r.r.Discard(n)
+	return n > 0
 }
 
 // escaped handles what follows the escape character. It says no if that is the enclosing character too and stands for
