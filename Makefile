@@ -6,6 +6,8 @@ SHELL := /bin/bash
 # Quiet, reproducible runs: no telemetry, no network for modules that are in the cache already.
 export GOFLAGS ?= -mod=readonly
 export GOTOOLCHAIN ?= local
+# The race detector waits a second at the end of each package for goroutines that are left; goleak sees to those.
+export GORACE ?= atexit_sleep_ms=0
 
 ifdef PELORUS_MYSQL_PREFIX
 export PELORUS_MYSQLD ?= $(PELORUS_MYSQL_PREFIX)/bin/mysqld
