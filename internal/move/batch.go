@@ -14,10 +14,10 @@ import (
 
 // Row is a row as it is written. The zero value is none.
 type Row struct {
-	// text is what stands in VALUES, with the parentheses, or a line of a file; key the literals of the key's columns within it, and home those of the columns that tell whose it is.
-	text string
-	key  Place
-	home Place
+	// text is what stands in VALUES, with the parentheses, or a line of a file; key the literals of the key's columns within it, home those of the columns that tell whose it is, and unique
+	// those of uniques.columns.
+	text              string
+	key, home, unique Place
 	// edit is how it came of the row that stood in its place, if that is one.
 	edit edit
 }
@@ -34,17 +34,23 @@ func (r Row) Place() Place { return r.key }
 // Text is what is in the row, in the form in which it is written.
 func (r Row) Text() string { return r.text }
 
+// Size is how many bytes of values the row keeps in memory.
+func (r Row) Size() int {
+	n := 0
+	for _, literal := range r.unique {
+		n += len(literal)
+	}
+	return max(n, len(r.text)) // they lie within the text, if there is one
+}
+
 // Written are the places of the columns that are written: all but the generated ones.
 func (t *Table) Written() []int { return t.written }
 
 // row builds a row: literal appends that of a column, by its place in the table. edited are the columns of its edit.
 func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
 	var spans [8][2]int
-	bounds := spans[:0]
-	if len(t.key)+len(t.home) > len(spans) {
-		bounds = make([][2]int, 0, len(t.key)+len(t.home))
-	}
-	bounds = bounds[:len(t.key)+len(t.home)]
+	kept := t.atHand()
+	bounds := append(spans[:0], make([][2]int, kept)...)
 	buf = append(buf[:0], '(')
 	for n, at := range t.written {
 		if n > 0 {
@@ -58,14 +64,9 @@ func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at in
 		if edited&(1<<at) != 0 {
 			bounds = append(bounds, [2]int{begin, len(buf)})
 		}
-		for k, key := range t.key {
-			if key == at {
+		for k := range kept {
+			if t.columnAtHand(k) == at {
 				bounds[k] = [2]int{begin, len(buf)}
-			}
-		}
-		for k, home := range t.home {
-			if home == at {
-				bounds[len(t.key)+k] = [2]int{begin, len(buf)}
 			}
 		}
 	}
@@ -74,8 +75,28 @@ func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at in
 	for k, b := range bounds {
 		places[k] = text[b[0]:b[1]]
 	}
-	told := len(t.key) + len(t.home)
-	return Row{text: text, key: places[:len(t.key):len(t.key)], home: places[len(t.key):told:told], edit: edit{edited, places[told:]}}, buf, nil
+	out := t.rowWith(text, places[:kept])
+	out.edit = edit{edited, places[kept:]}
+	return out, buf, nil
+}
+
+// atHand is how many literals a row keeps at hand, and columnAtHand the place of the column of the kth.
+func (t *Table) atHand() int { return len(t.key) + len(t.home) + len(t.others.columns) }
+
+func (t *Table) columnAtHand(k int) int {
+	if k < len(t.key) {
+		return t.key[k]
+	}
+	if k -= len(t.key); k < len(t.home) {
+		return t.home[k]
+	}
+	return t.others.columns[k-len(t.home)]
+}
+
+// rowWith is a row with those literals.
+func (t *Table) rowWith(text string, literals Place) Row {
+	key, home := len(t.key), len(t.key)+len(t.home)
+	return Row{text: text, key: literals[:key:key], home: literals[key:home:home], unique: literals[home:len(literals):len(literals)]}
 }
 
 // RowOf returns a row of a replication stream as it is written. The stream must say all about its columns, see event.Table.Defined, which must be those of the table.
@@ -88,7 +109,7 @@ func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, err
 	if r == nil {
 		return Row{}, buf, nil
 	}
-	if r.Len() != len(t.Columns) {
+	if !t.fits(r.Len()) {
 		return Row{}, buf, t.unlike(r)
 	}
 	return t.row(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
@@ -103,17 +124,21 @@ func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, err
 	})
 }
 
-// placeOfRow returns of a row of a replication stream only what says which it was, and whose: all that Batch.Change needs of one that is gone.
+// placeOfRow returns of a row of a replication stream only what says which it was, whose, and whom it kept out: all that Batch.Change needs of one that is gone.
 func (t *Table) placeOfRow(r *event.Row) (Row, error) {
 	if r == nil {
 		return Row{}, nil
 	}
-	if r.Len() != len(t.Columns) {
+	if !t.fits(r.Len()) {
 		return Row{}, t.unlike(r)
 	}
-	places := make(Place, 0, len(t.key)+len(t.home))
+	places := make(Place, t.atHand())
 	buf := make([]byte, 0, placeBytes)
-	for _, at := range append(t.key[:len(t.key):len(t.key)], t.home...) {
+	for k := range places {
+		at := t.columnAtHand(k)
+		if !r.Has(at) && k >= len(t.key)+len(t.home) { // a session may log no more than the key of what it deletes, which is enough
+			return t.rowWith("()", places[:len(t.key)+len(t.home)]), nil
+		}
 		if !r.Has(at) {
 			return Row{}, fmt.Errorf("%w: it lacks column %s of %s: binlog_row_image must be FULL", ErrUnlike, t.Columns[at].Name, t)
 		}
@@ -121,9 +146,9 @@ func (t *Table) placeOfRow(r *event.Row) (Row, error) {
 		if buf, err = r.AppendLiteral(buf[:0], at); err != nil {
 			return Row{}, fmt.Errorf("column %s of %s: %w", t.Columns[at].Name, t, err)
 		}
-		places = append(places, string(buf))
+		places[k] = string(buf)
 	}
-	return Row{text: "()", key: places[:len(t.key):len(t.key)], home: places[len(t.key):]}, nil
+	return t.rowWith("()", places), nil
 }
 
 func (t *Table) unlike(r *event.Row) error {
@@ -152,9 +177,9 @@ type Batch struct {
 type state struct {
 	place Place
 	now   Row
-	// stood says that a row was there before, which must go if there is none now, and home whose that was.
-	stood bool
-	home  Place
+	// stood says that a row was there before, which must go if there is none now, and home and unique are what that had.
+	stood        bool
+	home, unique Place
 	// fresh says that the first change made the row.
 	fresh bool
 }
@@ -183,13 +208,16 @@ func (b *Batch) Change(before, after Row) {
 		if s.stood || s.fresh { // the target lacks more than this edit
 			after = after.Whole()
 		}
+		if !s.stood {
+			s.unique = before.unique
+		}
 		s.stood, s.now = true, after
 		return
 	}
 	if !before.None() {
 		s := b.state(before.key)
 		if !s.stood {
-			s.stood, s.home = true, before.home
+			s.stood, s.home, s.unique = true, before.home, before.unique
 		}
 		s.now = Row{}
 	}
@@ -221,23 +249,6 @@ func (b *Batch) Share(n int) []*Batch {
 	return out
 }
 
-// Apart divides the changes of a batch, which stays as it is, into those that are free of what earlier batches of its table do, and those that are bound to come behind them. Rows are told
-// apart only where the key is the one unique key and equal keys have equal bytes. With other unique keys servers lock the gaps between rows too, so that all of a table hangs together.
-func (b *Batch) Apart(earlier []*Batch) (free, bound *Batch) {
-	t := b.table
-	single := t.uniques == 1 && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class() == text })
-	free, bound = t.NewBatch(), &Batch{table: t, filled: b.filled}
-	for _, s := range b.order {
-		key := s.place.id()
-		if t.home != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.filled) > 0 || len(e.rows) > 0 && (!single || e.rows[key] != nil) }) {
-			bound.order = append(bound.order, s)
-		} else {
-			free.order = append(free.order, s)
-		}
-	}
-	return free, bound
-}
-
 // Filled is how many rows were filled in.
 func (b *Batch) Filled() int { return len(b.filled) }
 
@@ -245,7 +256,7 @@ func (b *Batch) Filled() int { return len(b.filled) }
 // their unique keys: rows that have changed too. Each is at most about so many bytes long.
 //
 // In a Shared table a change concerns a row only as long as it is still the source's, and takes no other row's place. With the statements for it come their claims: if fewer rows
-// are written than those have, others stood in the way. The UPDATEs for edits have claims too.
+// are written than those have, others stood in the way. UPDATEs and upserts have claims too.
 func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	var gone []string
 	var now []*Row
@@ -276,13 +287,17 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 		}
 	}
 	now, edited := edits(now)
+	var upserted []*Row
+	if len(b.table.others.keys) > 0 {
+		now, upserted = nil, now
+	}
 	there := texts(now)
 	if !b.table.filed { // see File
 		there = append(there, b.filled...)
 	}
 	return func(yield func(string, *Claim) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = b.table.deletes(gone, listed, most, plain) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
+		_ = b.table.deletes(gone, listed, most, plain) && b.table.upserts(upserted, most, yield) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
 			b.table.updates(edited, most, yield) && b.table.claims(fresh, true, most, yield) && b.table.claims(changed, false, most, yield)
 	}
 }

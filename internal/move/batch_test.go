@@ -1,7 +1,6 @@
 package move_test
 
 import (
-	"fmt"
 	"slices"
 	"testing"
 
@@ -24,7 +23,7 @@ func TestShared(t *testing.T) {
 		return made.Shared([]string{"OWNER"}).RowOfText(out)
 	}
 	none := move.Row{}
-	changes := func(t *move.Table) []string {
+	statements := func(t *move.Table) []string {
 		b := t.NewBatch()
 		b.Change(row("1", "7", "1"), row("1", "7", "2"))
 		b.Change(row("2", "7", "1"), none)
@@ -62,52 +61,8 @@ func TestShared(t *testing.T) {
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
 	} {
-		if got := changes(c.table); !slices.Equal(got, c.want) {
+		if got := statements(c.table); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q,\nwant %q", name, got, c.want)
-		}
-	}
-}
-
-// TestApart: rows are free of others only where nothing but their keys' bytes says which they are.
-func TestApart(t *testing.T) {
-	columns := []move.Column{{Name: "id", Type: "int"}, {Name: "word", Type: "varchar(9)", Charset: "utf8mb4"}}
-	key := func(name, column string) move.Index {
-		return move.Index{Name: name, Unique: true, Parts: []move.Part{{Column: column}}}
-	}
-	for name, c := range map[string]struct {
-		keys    []move.Index
-		shared  []string
-		earlier []int
-		free    bool
-	}{
-		"another row":                   {keys: []move.Index{key("PRIMARY", "id")}, earlier: []int{2}, free: true},
-		"the same row":                  {keys: []move.Index{key("PRIMARY", "id")}, earlier: []int{2, 1}},
-		"a key of text":                 {keys: []move.Index{key("PRIMARY", "word")}, earlier: []int{2}},
-		"two keys":                      {keys: []move.Index{key("PRIMARY", "id"), key("u", "word")}, earlier: []int{2}},
-		"two keys, and nothing earlier": {keys: []move.Index{key("PRIMARY", "id"), key("u", "word")}, free: true},
-		"a second key that is hidden":   {keys: []move.Index{key("PRIMARY", "id"), {Name: "u", Unique: true, Hidden: true}}, earlier: []int{2}},
-		"several sources":               {keys: []move.Index{key("PRIMARY", "id")}, shared: []string{"word"}},
-	} {
-		table, err := move.NewTable("shop", "t", columns, c.keys)
-		if err != nil {
-			t.Fatal(err)
-		}
-		table = table.Shared(c.shared)
-		batch := func(ids ...int) *move.Batch {
-			b := table.NewBatch()
-			for _, id := range ids {
-				b.Change(move.Row{}, table.RowOfText([][]byte{fmt.Append(nil, id), fmt.Append(nil, id)}))
-			}
-			return b
-		}
-		writes := func(b *move.Batch) bool {
-			for range b.Statements(1000) {
-				return true
-			}
-			return false
-		}
-		if free, bound := batch(1).Apart([]*move.Batch{batch(), batch(c.earlier...)}); writes(free) != c.free || writes(bound) == c.free {
-			t.Errorf("%s: free %v, bound %v", name, writes(free), writes(bound))
 		}
 	}
 }

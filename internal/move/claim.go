@@ -7,14 +7,14 @@ import (
 )
 
 // Claim are rows that a source has in a Shared table, as far as it is heard of yet, and which are written only where nothing stands in their way. What does may be older or newer: nobody
-// knows before all sources are heard to their end. In other tables they are rows that an UPDATE expects to find: see Instead.
+// knows before all sources are heard to their end. In other tables they are rows that an UPDATE expects to find, or an upsert to have room for: see Instead.
 type Claim struct {
 	table *Table
 	rows  []Row
 	// fresh says that the rows are new to their source.
 	fresh bool
-	// edited stand for rows where these are those of an UPDATE.
-	edited []*Row
+	// tried stand for rows where these are those of an UPDATE or an upsert.
+	tried []*Row
 }
 
 // claims writes rows without touching others.
@@ -29,7 +29,7 @@ func (t *Table) claims(rows []Row, fresh bool, most int, yield func(string, *Cla
 }
 
 // Rows is how many rows are claimed.
-func (c *Claim) Rows() int { return len(c.rows) + len(c.edited) }
+func (c *Claim) Rows() int { return len(c.rows) + len(c.tried) }
 
 // Standing reads, for Lost, which of the rows are there and the source's.
 func (c *Claim) Standing() string {

@@ -27,9 +27,9 @@ type edit struct {
 // mostEdited is how many of a table's first columns can be edited.
 const mostEdited = 64
 
-// editable says which columns of a table can be edited, and which must be then since servers may set them by themselves (ON UPDATE). None can where the order of rows might matter.
+// editable says which columns of a table can be edited, and which must be then since servers may set them by themselves (ON UPDATE). Those of unique keys can't, since the order of rows matters for them.
 func (t *Table) editable() (can, must uint64) {
-	if !t.counted() || t.uniques != 1 {
+	if !t.counted() {
 		return 0, 0
 	}
 	for _, at := range t.written {
@@ -45,12 +45,12 @@ func (t *Table) editable() (can, must uint64) {
 			can |= 1 << at
 		}
 	}
-	return can | must, must
+	return (can | must) &^ t.others.used, must
 }
 
 // edited are the columns that are set to make one row of a replication stream of another; 0 if that is no edit.
 func (t *Table) edited(before, after *event.Row) (columns uint64) {
-	if t.canEdit == 0 || t.home != nil || before.Len() != len(t.Columns) || after.Len() != len(t.Columns) {
+	if t.canEdit == 0 || t.home != nil || !t.fits(before.Len()) || !t.fits(after.Len()) {
 		return 0
 	}
 	for _, at := range t.written {
@@ -82,7 +82,9 @@ func (r *Reader) Changed(before, after *event.Row) (was, now Row, err error) {
 	if now.key[0][0] == '-' || slices.ContainsFunc(now.edit.values, func(v string) bool { return v[0] == '_' }) {
 		now = now.Whole()
 	}
-	return r.table.RowAt(now.key), now, nil
+	was = r.table.RowAt(now.key)
+	was.unique = now.unique
+	return was, now, nil
 }
 
 // Whole is the row for a target that may not have it as it was before: all its columns are written.
@@ -113,7 +115,7 @@ func (t *Table) updates(by map[uint64][]*Row, most int, yield func(string, *Clai
 					size += len(v) + 2*len(rows[n].key[0])
 				}
 			}
-			if !yield(t.update(rows[:n]), &Claim{table: t, edited: rows[:n]}) {
+			if !yield(t.update(rows[:n]), &Claim{table: t, tried: rows[:n]}) {
 				return false
 			}
 			rows = rows[n:]
@@ -152,12 +154,13 @@ func (t *Table) update(rows []*Row) string {
 	return b.String()
 }
 
-// Instead are the statements that write the rows of an UPDATE whole, where the target has not had all of them, or not as the source had; false if the claim is not that of an UPDATE.
+// Instead are the statements that put the rows of an UPDATE or an upsert in the place of whatever is in their way, where the target has not had all of them, or not as the source had; false if the
+// claim is one in a Shared table.
 func (c *Claim) Instead(most int) (statements []string, ok bool) {
-	if c.edited == nil {
+	if c.tried == nil {
 		return nil, false
 	}
-	pack(c.table.Into("REPLACE"), texts(c.edited), ", ", most, func(sql string, _, _ int) bool {
+	pack(c.table.Into("REPLACE"), texts(c.tried), ", ", most, func(sql string, _, _ int) bool {
 		statements = append(statements, sql)
 		return true
 	})

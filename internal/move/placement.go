@@ -21,7 +21,7 @@ type Pick struct {
 func (t *Table) Pick(columns []string) (*Pick, error) {
 	p := &Pick{table: t}
 	for _, name := range columns {
-		i := slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, name) })
+		i := t.column(name)
 		if i < 0 {
 			return nil, fmt.Errorf("table %s has no column %s", t, name)
 		}

@@ -45,6 +45,8 @@ type Index struct {
 	Unique bool
 	// Hidden says that the server keeps it, and what it demands, but uses it for no statement.
 	Hidden bool
+	// Hashed says that the server keeps hashes of the values, as MariaDB does for a unique key that is too long for an index. It has no order.
+	Hashed bool
 	Parts  []Part
 }
 
@@ -70,8 +72,8 @@ type Table struct {
 	filed bool
 	// home are the places of the columns that tell from which of several sources a row is; nil if there is one.
 	home []int
-	// uniques is how many unique keys it has.
-	uniques int
+	// others are its other unique keys.
+	others uniques
 	// mixed says that some columns of the key descend, and others do not.
 	mixed bool
 	// canEdit and mustEdit are what editable says.
@@ -94,9 +96,6 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 		}
 	}
 	for _, x := range indexes {
-		if x.Unique {
-			t.uniques++
-		}
 		key, ok := t.keyOf(x)
 		if !ok || t.index == "PRIMARY" || t.key != nil && x.Name != "PRIMARY" && len(key) >= len(t.key) {
 			continue
@@ -104,17 +103,23 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 		t.index, t.key = x.Name, key
 		t.mixed = slices.ContainsFunc(x.Parts, func(p Part) bool { return p.Descending != x.Parts[0].Descending })
 	}
+	t.others = t.uniquesOf(indexes)
 	t.canEdit, t.mustEdit = t.editable()
 	return t, nil
 }
 
+// column is the place of a column, -1 if there is none of that name.
+func (t *Table) column(name string) int {
+	return slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, name) })
+}
+
 // keyOf returns the places of an index's columns, and whether rows can be told apart and ordered by them.
 func (t *Table) keyOf(x Index) (places []int, ok bool) {
-	if !x.Unique || x.Hidden || len(x.Parts) == 0 {
+	if !x.Unique || x.Hidden || x.Hashed || len(x.Parts) == 0 {
 		return nil, false
 	}
 	for _, p := range x.Parts {
-		i := slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, p.Column) })
+		i := t.column(p.Column)
 		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == inexact || t.Columns[i].class() == shape {
 			return nil, false
 		}
@@ -150,7 +155,7 @@ func (t *Table) Bulky() bool {
 // Shared returns the table for a target that gets rows of it from several sources. columns, those that place a row, tell whose a row is: it may have left one source for
 // another under the same key, and what is heard of it from the old one, perhaps later, does not concern it any more.
 func (t *Table) Shared(columns []string) *Table {
-	out, several := *t, t.uniques > 1
+	out, several := *t, len(t.others.keys) > 0
 	for i, c := range t.Columns {
 		if !c.Generated && c.class() != shape && slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(c.Name, name) }) {
 			out.home, several = append(out.home, i), several || c.class() == text || !slices.Contains(t.key, i)
@@ -193,13 +198,31 @@ func (t *Table) quotedKey() []string {
 	return out
 }
 
-// Definitions are the columns for event.Table.Define.
-func (t *Table) Definitions() []event.Definition {
-	out := make([]event.Definition, len(t.Columns))
-	for i, c := range t.Columns {
-		out[i] = event.Definition{Name: c.Name, Type: c.Type, Charset: c.Charset}
+// hashPrefix begins the name of the column in which MariaDB keeps the hashes of a Hashed key. Such columns stand behind all others, and only replication streams have them.
+const hashPrefix = "DB_ROW_HASH_"
+
+// Define is event.Table.Define with this table's columns.
+func (t *Table) Define(logged *event.Table) error {
+	var all []event.Definition
+	for _, c := range t.Columns {
+		all = append(all, event.Definition{Name: c.Name, Type: c.Type, Charset: c.Charset})
 	}
-	return out
+	if t.fits(len(logged.Columns)) {
+		for _, c := range logged.Columns[len(all):] {
+			all = append(all, event.Definition{Name: hashPrefix + strings.TrimPrefix(c.Name, hashPrefix), Type: "bigint unsigned"})
+		}
+	}
+	return logged.Define(all)
+}
+
+// fits says whether a replication stream may have so many columns for the table.
+func (t *Table) fits(columns int) bool {
+	return columns == len(t.Columns) || columns == len(t.Columns)+t.others.hashed
+}
+
+// Internal says that a column of a replication stream is the server's own, and none of the table. That may be nil if it is gone.
+func (t *Table) Internal(column string) bool {
+	return strings.HasPrefix(column, hashPrefix) && (t == nil || t.column(column) < 0)
 }
 
 // String is the table's name for statements.

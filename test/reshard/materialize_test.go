@@ -21,7 +21,7 @@ keyspaces:
   - {name: reports, shards: ["0"], replicas: 0}
 `})}
 			b.db = b.DB("shop")
-			b.Pelorus("schema", "apply", "shop", "--sql", itemDDL)
+			b.Pelorus("schema", "apply", "shop", "--sql", itemDDL+"; ALTER TABLE item ADD UNIQUE (name, id)") // with a second key rows are updated, not replaced
 			b.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 			fill(t, b.db, ballast)
 			m := startModel(t, b.db, ballast)

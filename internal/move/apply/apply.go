@@ -347,11 +347,11 @@ func put(ctx context.Context, conn *client.Conn, statement string, claim *move.C
 	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) {
 		return nil, err
 	}
-	whole, edits := claim.Instead(statementBytes)
-	if err != nil && !(edits && misfit(err)) {
+	whole, tried := claim.Instead(statementBytes)
+	if err != nil && !(tried && misfit(err)) {
 		return nil, err
 	}
-	if !edits {
+	if !tried {
 		return contest(ctx, conn, claim)
 	}
 	for _, s := range whole {

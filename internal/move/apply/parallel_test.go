@@ -2,6 +2,7 @@ package apply_test
 
 import (
 	"errors"
+	"fmt"
 	"strconv"
 	"testing"
 	"time"
@@ -117,4 +118,69 @@ func TestWriteAll(t *testing.T) {
 			want(nil, "1=20,3=7 at f")
 		})
 	}
+}
+
+// TestNeighbours: runs that have no value in common do not wait for each other, although their rows lie side by side in a second unique key, or have a key of text.
+func TestNeighbours(t *testing.T) {
+	const rows = 400
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		to, dirty, other := dial(t, s), dial(t, s), dial(t, s)
+		run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.seat (name VARCHAR(9) PRIMARY KEY, u INT UNIQUE, n INT)", "CREATE TABLE shop.stop (id INT PRIMARY KEY)",
+			"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", move.CreateStream("s", 0, "", ""))
+		run(t, dirty, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
+		tables, err := diff.Tables(t.Context(), to, "shop", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		seat, stop := tables[0], tables[1]
+		row := func(i, u, n int) move.Row {
+			return seat.RowOfText([][]byte{fmt.Appendf(nil, "r%04d", i), fmt.Append(nil, u), fmt.Append(nil, n)})
+		}
+		runs := make([]apply.Run, 3)
+		for i := range runs {
+			runs[i] = apply.Run{Batches: []*move.Batch{seat.NewBatch(), stop.NewBatch()}, Position: strconv.Itoa(i)}
+		}
+		for i := range rows {
+			runs[0].Batches[0].Change(move.Row{}, row(i, 10*i, 0))
+			switch b := runs[1+i%2].Batches[0]; i / 2 % 3 {
+			case 0:
+				b.Change(row(i, 10*i, 0), row(i, 10*i, 1))
+			case 1:
+				b.Change(row(i, 10*i, 0), row(i, 10*i+1, 1))
+			default:
+				b.Change(move.Row{}, row(rows+i, 10*i+2, 1))
+			}
+		}
+		runs[1].Batches[1].Change(move.Row{}, stop.RowOfText([][]byte{[]byte("1")}))
+		w, _, _, err := apply.Take(t.Context(), to, "s", 1)
+		if err == nil {
+			err = w.Write(t.Context(), runs[0].Batches, "", "")
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.Lanes = []*client.Conn{dial(t, s)}
+		w.GiveUpAt(nil)
+
+		run(t, other, "BEGIN", "INSERT INTO shop.stop VALUES (1)") // the first run can't commit
+		ended := make(chan error, 1)
+		go func() { ended <- w.WriteAll(t.Context(), runs[1:]) }()
+		for end := time.Now().Add(30 * time.Second); ; <-time.After(time.Millisecond) {
+			_, sum, err := dirty.QueryAll(t.Context(), "SELECT SUM(n) FROM shop.seat")
+			if err != nil || time.Now().After(end) {
+				t.Errorf("%v of %d rows are written before the first run has committed (%v)", sum, rows, err)
+				break
+			}
+			if sum[0][0].String() == strconv.Itoa(rows) {
+				break
+			}
+		}
+		run(t, other, "ROLLBACK")
+		if t.Failed() {
+			return // the runs may wait for each other for good
+		}
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	})
 }

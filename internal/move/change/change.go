@@ -175,6 +175,9 @@ func (f *Filter) view(t *event.Table, how *changev1.TableFilter) (*view, error) 
 	}
 	v := &view{}
 	for at, c := range t.Columns {
+		if now.Internal(c.Name) {
+			continue
+		}
 		if len(how.GetColumns()) == 0 || slices.ContainsFunc(how.GetColumns(), func(name string) bool { return strings.EqualFold(name, c.Name) }) {
 			v.places, v.columns = append(v.places, at), append(v.columns, column(&c))
 		}
@@ -193,9 +196,9 @@ func (f *Filter) view(t *event.Table, how *changev1.TableFilter) (*view, error) 
 
 // define adds to a table what its definition says, if that is still the one. Else the log itself must name the columns.
 func define(t *event.Table, now *move.Table) error {
-	if now != nil && slices.EqualFunc(t.Columns, now.Columns, func(was event.Column, is move.Column) bool {
+	if now != nil && slices.EqualFunc(t.Columns[:min(len(t.Columns), len(now.Columns))], now.Columns, func(was event.Column, is move.Column) bool {
 		return was.Charset == "" || was.Charset == cmp.Or(is.Charset, "binary") || was.Kind() == value.KindJSON
-	}) && t.Define(now.Definitions()) == nil {
+	}) && now.Define(t) == nil {
 		return nil
 	}
 	if !t.Defined() || t.Columns[0].Name == "" {

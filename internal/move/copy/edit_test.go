@@ -68,10 +68,10 @@ func TestEdits(t *testing.T) {
 			}
 			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE many (id BIGINT UNSIGNED PRIMARY KEY, "+strings.Join(columns, ", ")+")",
 				"CREATE TABLE stamped (id INT PRIMARY KEY, a INT, b INT, twice INT AS (a * 2) STORED, at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), KEY (a), CHECK (a <= b))",
-				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE)", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)", "CREATE TABLE odd (id INT NOT NULL, a INT, b INT, huge BIGINT AS (4611686018427387904 * (a DIV b)) STORED, UNIQUE KEY one (id))")
+				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE, n INT)", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)", "CREATE TABLE odd (id INT NOT NULL, a INT, b INT, huge BIGINT AS (4611686018427387904 * (a DIV b)) STORED, UNIQUE KEY one (id))")
 			b.run(b.from, "INSERT INTO ballast VALUES (1, ''), (2, '')", "INSERT INTO odd (id, a, b) SELECT id, id, 1000 FROM shop.item WHERE id <= 50")
 			b.run(b.from, "INSERT INTO many (id) SELECT id FROM shop.item WHERE id <= 120 UNION ALL SELECT 18446744073709551615 - id FROM shop.item WHERE id <= 600",
-				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id FROM shop.item WHERE id <= 100")
+				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id, 0 FROM shop.item WHERE id <= 100")
 			b.whole(epoch, func(p copy.Progress) bool { return p.Done })
 			step := func(what string, update bool, statements ...string) {
 				t.Helper()
@@ -104,6 +104,8 @@ func TestEdits(t *testing.T) {
 			step("a time that the server sets", true, "UPDATE stamped SET a = a + 1")
 			step("a time that is kept", true, "UPDATE stamped SET a = a + 1, at = at")
 			step("values of a unique key take each other's place", false, "UPDATE seat SET u = u + 1 ORDER BY id DESC")
+			step("a column beside a unique key", true, "UPDATE seat SET n = n + 1")
+			step("both", true, "UPDATE seat SET n = n + 1", "UPDATE seat SET u = u + 1 WHERE id > 50 ORDER BY id DESC")
 			to := b.dial(b.split[0])
 			b.run(to, "DELETE FROM wide.stamped WHERE id = 7")
 			step("a row is missing", true, "UPDATE stamped SET a = a + 1")

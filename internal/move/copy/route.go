@@ -29,11 +29,11 @@ type Change struct {
 	From, To      int
 }
 
-// changeBytes is what a change takes in memory besides the text of its row: about 270 where it is kept, and 230 in a batch.
-const changeBytes = 500
+// changeBytes is what a change takes in memory besides the values of its rows: about 320 where it is kept, and 280 in a batch.
+const changeBytes = 600
 
 // size is about how much memory the change takes until it is written, in bytes.
-func (c *Change) size() int { return changeBytes + len(c.After.Text()) }
+func (c *Change) size() int { return changeBytes + c.Before.Size() + c.After.Size() }
 
 // everywhere and nowhere stand for a target.
 const everywhere, nowhere = -1, -2
@@ -103,7 +103,7 @@ func (r *Router) find(t *event.Table) (int, error) {
 			}
 		}
 		if at >= 0 {
-			if err := t.Define(r.tables[at].Definitions()); err != nil {
+			if err := r.tables[at].Define(t); err != nil {
 				return 0, fmt.Errorf("%w: %w", ErrAltered, err)
 			}
 		}

@@ -273,7 +273,7 @@ func TestPlaces(t *testing.T) {
 					if !ok {
 						continue
 					}
-					if err := rows.Table.Define(table.Definitions()); err != nil {
+					if err := table.Define(rows.Table); err != nil {
 						t.Fatal(err)
 					}
 					for rows.Next() {

@@ -110,7 +110,8 @@ func readIndexes(ctx context.Context, s Session, in string) (map[string][]move.I
 		list := out[table]
 		if len(list) == 0 || list[len(list)-1].Name != name {
 			hidden := get(r, "is_visible").String() == "NO" || get(r, "ignored").String() == "YES"
-			list = append(list, move.Index{Name: name, Unique: get(r, "non_unique").String() == "0", Hidden: hidden})
+			hashed := get(r, "index_type").String() == "HASH" && name != "PRIMARY"
+			list = append(list, move.Index{Name: name, Unique: get(r, "non_unique").String() == "0", Hidden: hidden, Hashed: hashed})
 		}
 		last := &list[len(list)-1]
 		last.Parts = append(last.Parts, move.Part{Column: get(r, "column_name").String(), Prefix: !get(r, "sub_part").IsNull(), Descending: get(r, "collation").String() == "D"})

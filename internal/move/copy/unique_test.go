@@ -1,0 +1,137 @@
+package copy_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move/copy"
+	"github.com/pelorusdb/pelorus/test/servers"
+)
+
+// TestUniqueBacklog: rows take each other's values of unique keys all the time, also values that are equal for a collation alone, and a backlog of that is written by several sessions.
+// Wherever the copy is broken off the target has a state that the source had.
+func TestUniqueBacklog(t *testing.T) {
+	definitions := []string{
+		"id INT PRIMARY KEY, u INT UNIQUE, w VARCHAR(20) UNIQUE, n INT",
+		"id INT, u INT, w VARCHAR(20) PRIMARY KEY, n INT",
+		"id INT PRIMARY KEY, u INT, w VARCHAR(20), n INT, UNIQUE (u, w(2))",
+		"id INT PRIMARY KEY, u INT, w VARCHAR(20), n INT, half INT AS (u DIV 2) STORED, UNIQUE (half)",
+	}
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			const values, transactions = 3000, 150
+			seed := uint64(time.Now().UnixNano())
+			t.Logf("seed %d", seed)
+			rnd, b := rand.New(rand.NewPCG(seed, 0)), newBed(t, family)
+			definitions := definitions
+			if family == servers.MariaDB {
+				definitions = append(slices.Clone(definitions), "id INT PRIMARY KEY, u INT UNIQUE, w VARCHAR(2000) UNIQUE, n INT")
+			}
+			letters := []string{"e", "E"}
+			word := func() string { return fmt.Sprintf("'%s%d'", letters[rnd.IntN(len(letters))], rnd.IntN(values)) }
+			b.run(b.from, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ") // else MariaDB refuses UPDATE IGNORE beside a key of hashes
+			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE step (id INT PRIMARY KEY, n INT)", "INSERT INTO step VALUES (1, 0)")
+			for i, d := range definitions {
+				b.both("USE wide", fmt.Sprintf("CREATE TABLE t%d (%s) COLLATE utf8mb4_unicode_ci", i, d))
+			}
+			_, tables := b.whole(1, func(p copy.Progress) bool { return p.Done })
+			var sums []string
+			for _, table := range tables {
+				sums = append(sums, "(SELECT CONCAT(COUNT(*), ' ', SUM(CRC32(CONCAT_WS(',', "+columnsOf(table.Name)+")))) FROM wide."+table.Name+")")
+			}
+			state, had := "SELECT "+strings.Join(sums, ", "), map[string]bool{}
+			for n := range transactions {
+				if n == transactions/2 { // from here on runs meet in the server, and give way
+					letters = append(letters, "é", "Ê")
+				}
+				statements := []string{"BEGIN", "UPDATE step SET n = n + 1"}
+				for i := range definitions {
+					var rows []string
+					for range 10 {
+						rows = append(rows, fmt.Sprintf("(%d, %d, %s, 0)", rnd.IntN(values), rnd.IntN(values), word()))
+					}
+					id := rnd.IntN(values)
+					change := []string{"n = n + 1", "u = u + 1", "w = UPPER(w)", "id = id + 7"}[rnd.IntN(4)]
+					statements = append(statements, fmt.Sprintf("REPLACE INTO t%d (id, u, w, n) VALUES %s", i, strings.Join(rows, ", ")),
+						fmt.Sprintf("UPDATE IGNORE t%d SET %s WHERE id BETWEEN %d AND %d", i, change, id, id+60),
+						fmt.Sprintf("DELETE FROM t%d WHERE w = %s", i, word()))
+				}
+				b.run(b.from, append(statements, "COMMIT")...)
+				had[b.one(b.from, state)] = true
+			}
+			to, end := b.dial(b.split[0]), b.position()
+			for epoch, over := uint64(2), false; !over; epoch++ {
+				p, _ := b.whole(epoch, func(p copy.Progress) bool { return p.Changes > 0 })
+				if now := b.one(to, state); !had[now] {
+					t.Fatalf("the target has %s, which the source never had", now)
+				}
+				over = b.one(to, "SELECT n FROM wide.step") == fmt.Sprintf("[[%d]]", transactions) || p.Position.Contains(end).IsTrue()
+			}
+			b.equal(tables)
+		})
+	}
+}
+
+func columnsOf(table string) string {
+	if table == "step" {
+		return "n"
+	}
+	return "id, u, w, n"
+}
+
+// TestUpsertedValues: in a table with a second unique key each value arrives as it is, and nothing is set by the target itself.
+func TestUpsertedValues(t *testing.T) {
+	type column struct {
+		definition string
+		values     []string
+	}
+	types := []column{
+		{"SET('', 'a')", []string{"1", "2", "3", "0"}}, {"ENUM('a', 'A')", []string{"2", "1", "'none'"}}, {"BIT(64)", []string{"18446744073709551615", "1"}}, {"SET(" + members(64) + ")", []string{"'m63,m0'", "'m1'"}},
+		{"DOUBLE", []string{"-0e0", "0e0", "1e300"}}, {"TIMESTAMP(6) NULL", []string{"0", "'2001-01-01 00:00:00.5'"}}, {"DATETIME", []string{"'2023-02-29 01:02:03'", "0"}},
+		{"JSON", []string{"JSON_ARRAY(1.10, 1e0)", "JSON_ARRAY(1.1, 1)", "NULL"}}, {"GEOMETRY", []string{"POINT(1, 2)", "NULL", "POINT(2, 1)"}}, {"LONGBLOB", []string{"REPEAT(x'ff', 100000)", "''"}},
+	}
+	for _, c := range edited {
+		types = append(types, column{c.definition, c.values})
+	}
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			b, types := newBed(t, family), types
+			key := "UNIQUE ((u + 1))"
+			if family == servers.MariaDB {
+				key = "long_text TEXT DEFAULT 'x', UNIQUE (u, long_text)"
+				types = append(slices.Clone(types), column{"UUID", []string{"UUID()", "NULL"}}, column{"INET6", []string{"'::1'", "'2001:db8::1'"}})
+			}
+			columns, numbers := "id INT AUTO_INCREMENT PRIMARY KEY, u INT, at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), twice INT AS (u * 2) STORED, ", "SELECT id, c0 + 0, c1 + 0 FROM wide.many ORDER BY id"
+			for i, c := range types {
+				columns += fmt.Sprintf("c%d %s, ", i, c.definition)
+			}
+			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE many ("+columns+key+")")
+			b.run(b.from, "INSERT INTO many (id, u) SELECT id - 1, id FROM shop.item WHERE id <= 20")
+			b.whole(1, func(p copy.Progress) bool { return p.Done })
+			for round, also := range []string{"u = u", "at = at", "u = u + 100"} {
+				for i, c := range types {
+					for k, v := range c.values {
+						b.run(b.from, fmt.Sprintf("UPDATE many SET c%d = %s, %s WHERE (id + %d) %% %d = %d", i, v, also, round, len(c.values), k))
+					}
+				}
+				b.run(b.from, "SET SESSION binlog_row_image = MINIMAL", "DELETE FROM many ORDER BY id DESC LIMIT 1", "SET SESSION binlog_row_image = FULL")
+				_, tables := b.whole(uint64(round+2), reached(b.position()))
+				if b.equal(tables); b.one(b.from, numbers) != b.one(b.dial(b.split[0]), numbers) {
+					t.Fatalf("round %d: members differ by their numbers", round)
+				}
+			}
+		})
+	}
+}
+
+func members(n int) string {
+	out := make([]string, n)
+	for i := range out {
+		out[i] = fmt.Sprintf("'m%d'", i)
+	}
+	return strings.Join(out, ",")
+}
