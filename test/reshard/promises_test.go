@@ -39,6 +39,7 @@ func TestPromises(t *testing.T) {
 				name string
 				keep func()
 			}{
+				{"what is no table is not left behind", func() { w.refusesMore(family) }},
 				{"of two creates one wins", w.twoAtOnce}, {"cancel leaves what was there", w.leavesFound}, {"cancel in the middle of the copy", w.cancelsCopy},
 				{"a replica that lags", w.waitsForReplica}, {"pause, and errors that stay", w.pauses}, {"a switch among obstacles", w.switchesAnyway},
 			} {
@@ -105,6 +106,25 @@ func (w *world) stream(what string, ok func(*tabletv1.StreamStatus) bool) {
 }
 
 const tablesHere = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY BINARY table_name"
+
+func (w *world) refusesMore(family string) {
+	more := [][2]string{{"view", "AS SELECT 1"}}
+	if family == real.MariaDB {
+		more = append(more, [2]string{"sequence", ""})
+	}
+	for _, m := range more {
+		must(w.t, w.sql(one, "CREATE "+m[0]+" other "+m[1]))
+		w.node(func(ctx context.Context, r *run.Runner) {
+			_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
+			must(w.t, err)
+			rec, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+			if rec.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(rec.String(), "would lack it: "+m[0]+" other") {
+				w.t.Errorf("beside a %s: %v (%v)", m[0], rec, err)
+			}
+		})
+		must(w.t, w.sql(one, "DROP "+m[0]+" other"))
+	}
+}
 
 func (w *world) twoAtOnce() {
 	names, won := []string{id, id, "shop.other"}, make(chan string, 3)

@@ -50,6 +50,9 @@ var traps = []trap{
 		values: "n, IF(n % 2, -0e0, 0e0), IF(n % 2, -0e0, 0e0), '2024-02-31', '2023-02-29 01:02:03', JSON_OBJECT('price', 19.90, 'more', JSON_ARRAY(10.00, 12345678901234567890123., n / 7, 1e0, 'ü*/'))"},
 	{name: "dated", columns: "d DATE, id INT, PRIMARY KEY (d, id), KEY (id)", values: "'2024-02-31', n", change: "d = '2024-04-31'"},
 	{name: "addresses", columns: "k UUID PRIMARY KEY, id INT, a INET6, b INET4", values: "UUID(), n, CONCAT('2001:db8::', n), CONCAT('10.0.0.', n)", change: "a = '::1', b = NULL", only: "mariadb"},
+	{name: "members", into: "(id, e)", values: "n, 1 + n % 2", change: "e = 1, b = x'00'",
+		columns: "id INT PRIMARY KEY, e ENUM('😀', '😁') CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, b VARBINARY(2) DEFAULT x'ff27', `two\n  KEY lines` INT, KEY (e)"},
+	{name: "hashed", columns: "id INT PRIMARY KEY, url VARCHAR(2000) UNIQUE, body TEXT UNIQUE", values: "n, REPEAT(CONCAT(n, '/'), 400), n", change: "url = CONCAT(url, 'x')", only: "mariadb"},
 	{name: "large", columns: "id INT PRIMARY KEY, b LONGBLOB, t LONGTEXT", values: "n, REPEAT(CHAR(n), IF(n = 3, 68000000, 10)), REPEAT('ü', IF(n = 2, 5000000, 10))", change: "t = 'short'"},
 }
 

@@ -45,6 +45,14 @@ func TestBegin(t *testing.T) {
 		if missing, err := w.Missing(ctx, fl, "shop"); err != nil || missing != "" {
 			t.Errorf("missing: %q, %v", missing, err)
 		}
+		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil { // as release 0.1.0 has made it
+			t.Fatal(err)
+		}
+		for _, want := range []string{"the account of streams lacks rights on shop", ""} {
+			if _, missing, err := w.Prepare(ctx, "shop"); err != nil || missing != want {
+				t.Errorf("missing: %q (%v), want %q", missing, err, want)
+			}
+		}
 		if r, err := db.Query(ctx, rootsWithoutPassword); err != nil || len(r.Rows) > 0 {
 			t.Errorf("roots without a password: %v, %v", r, err)
 		}

@@ -115,12 +115,15 @@ func (w *Ways) Missing(ctx context.Context, fl *flavor.Flavor, database string) 
 		return "accounts are missing", nil
 	}
 	pattern := strings.NewReplacer("_", `\_`, "%", `\%`).Replace(database)
-	r, err = w.db.Query(ctx, "SELECT COUNT(*) FROM mysql.db WHERE user = "+value.String(w.creds.App.User)+" AND db = "+value.String(pattern))
+	r, err = w.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
 	if err != nil {
 		return "", fmt.Errorf("look for grants: %w", err)
 	}
-	if r.Text(0, 0) == "0" {
+	switch rights := r.Pairs(); {
+	case rights[w.creds.App.User] == "":
 		return "the application's account has no rights on " + database, nil
+	case rights[w.creds.Stream.User] != "Y":
+		return "the account of streams lacks rights on " + database, nil
 	}
 	for _, acc := range w.accounts() {
 		if !w.canLogIn(ctx, acc) {

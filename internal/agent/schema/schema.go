@@ -74,7 +74,7 @@ func describeTable(ctx context.Context, c *dba.Conn, database string, t *tabletv
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", name, err)
 	}
-	t.CreateStatement = proto.String(r.Text(0, 1))
+	t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?")) // MariaDB prints the bytes of a binary default as they are
 	where := " WHERE table_schema = " + value.String(database) + " AND table_name = " + value.String(t.GetName())
 	r, err = c.Query(ctx, "SELECT column_name, column_type, character_set_name, collation_name, is_nullable, extra, generation_expression, column_key"+
 		" FROM information_schema.columns"+where+" ORDER BY ordinal_position", dba.MaxRows)

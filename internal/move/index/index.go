@@ -31,10 +31,24 @@ type Conn interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
 }
 
+// breaks finds the ends of a definition's lines, or passes over what is quoted: names may have them too.
+var breaks = regexp.MustCompile("(?s)'(?:[^'\\\\]|\\\\.)*'|`[^`]*`|\n")
+
+// linesOf cuts a definition into lines: one for each column, key and constraint.
+func linesOf(definition string) (lines []string) {
+	from := 0
+	for _, at := range breaks.FindAllStringIndex(definition, -1) {
+		if definition[at[0]] == '\n' {
+			lines, from = append(lines, definition[from:at[0]]), at[1]
+		}
+	}
+	return append(lines, definition[from:])
+}
+
 // Without takes those keys out of a table's definition that only make searches faster. A table with foreign keys keeps all of them, and so does one that would lack the key
 // that counts its rows up.
 func Without(definition string) string {
-	lines := strings.Split(definition, "\n")
+	lines := linesOf(definition)
 	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
 	if end < 1 || strings.Contains(definition, "\n  CONSTRAINT ") && strings.Contains(definition, " FOREIGN KEY ") || !counts(lines[1:end]) {
 		return definition
@@ -65,7 +79,7 @@ func Collated(definition string) string {
 
 // Unbound takes the constraints out of a table's definition.
 func Unbound(definition string) string {
-	lines := strings.Split(definition, "\n")
+	lines := linesOf(definition)
 	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
 	if end < 1 {
 		return definition
@@ -81,7 +95,7 @@ func Unbound(definition string) string {
 
 // Later are the lines of a definition that Without takes out of it.
 func Later(definition string) string {
-	lines := strings.Split(definition, "\n")
+	lines := linesOf(definition)
 	return strings.Join(slices.DeleteFunc(lines, func(l string) bool { return !later(l) }), "\n")
 }
 
@@ -103,12 +117,12 @@ func counts(lines []string) bool {
 
 // Missing are the keys that Without takes out of one definition and that the other does not have either, as ALTER TABLE takes them.
 func Missing(want, have string) []string {
-	there := strings.Split(have, "\n")
+	there := linesOf(have)
 	for i := range there {
 		there[i] = strings.TrimSuffix(there[i], ",")
 	}
 	var out []string
-	for _, l := range strings.Split(want, "\n") {
+	for _, l := range linesOf(want) {
 		if l = strings.TrimSuffix(l, ","); later(l) && !slices.Contains(there, l) {
 			out = append(out, "ADD "+strings.TrimSpace(l))
 		}

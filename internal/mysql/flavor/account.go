@@ -91,7 +91,7 @@ func (f *Flavor) Grants(a Account, database string) []string {
 		}
 		return []string{
 			reads + " ON *.*" + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
+			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, CREATE TEMPORARY TABLES, LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + side + ".*" + to,
 		}
 	}

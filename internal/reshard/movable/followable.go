@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -83,6 +84,9 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 	if err := transactional(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
+	if err := periods(ctx, conn, database, "table_schema = "+in+among("table_name")); err != nil {
+		return err
+	}
 	if err := zoned(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
@@ -122,4 +126,30 @@ func transactional(ctx context.Context, conn *client.Conn, where string) error {
 	}
 	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("these tables have an engine without transactions, and can't be followed: %s. ALTER TABLE %s ENGINE = InnoDB, and so on",
 		strings.Join(names, ", "), value.Ident(rows[0][0].String()))))
+}
+
+// overlapping finds the end of a key of MariaDB that has a period in it.
+var overlapping = regexp.MustCompile("(?m)^  (PRIMARY|UNIQUE) KEY .*` WITHOUT OVERLAPS\\)")
+
+// periods refuses tables with such a key, in which servers let no row take the place of another. where chooses the tables of a database.
+func periods(ctx context.Context, conn *client.Conn, database, where string) error {
+	if !conn.IsMariaDB() {
+		return nil
+	}
+	// Only its definition tells. It has three parts at least: one of its own, and the period's two.
+	_, tables, err := conn.QueryAll(ctx, "SELECT DISTINCT table_name FROM information_schema.statistics WHERE "+where+" AND non_unique = 0 AND seq_in_index = 3 ORDER BY 1")
+	if err != nil {
+		return err
+	}
+	for _, t := range tables {
+		_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+value.Ident(database)+"."+value.Ident(t[0].String()))
+		if err != nil {
+			return err
+		}
+		if overlapping.MatchString(rows[0][1].String()) {
+			return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+				"table %s has a key WITHOUT OVERLAPS, into which streams can't write: make it a key of the same columns and the period's beginning until the rows are moved", t[0])))
+		}
+	}
+	return nil
 }

@@ -46,6 +46,10 @@ func TestFollowable(t *testing.T) {
 			try(root, "", "item")
 			run("ALTER TABLE shop.kept DROP SYSTEM VERSIONING")
 			try(root, "")
+			run("CREATE TABLE shop.room (id INT, since DATE, until DATE, PERIOD FOR stay (since, until), PRIMARY KEY (id, stay WITHOUT OVERLAPS))")
+			try(root, "table room has a key WITHOUT OVERLAPS")
+			run("ALTER TABLE shop.room DROP PRIMARY KEY, ADD PRIMARY KEY (id, since, until)")
+			try(root, "")
 		} else {
 			run("SET GLOBAL binlog_row_value_options = PARTIAL_JSON")
 			try(root, "binlog_row_value_options is PARTIAL_JSON")

@@ -140,6 +140,9 @@ func (j *Job) verify(ctx context.Context, w *run.Work, heal bool) error {
 	}
 	w.Explain(c.result(j.ID))
 	if c.wrong > 0 {
+		if err := j.copied(ctx, w, m); run.Hopeless(err) { // rows that have not come yet are no news
+			return err
+		}
 		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows differ: `pelorus workflow show %s` names the first of them", c.wrong, c.rows, j.ID)))
 	}
 	if c.restless > 0 && asked {

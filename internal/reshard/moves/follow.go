@@ -116,7 +116,7 @@ func StreamOf(ctx context.Context, agent interface {
 	return &tabletv1.StreamStatus{}, nil
 }
 
-// copied refuses a switch while rows of the first copy are missing.
+// copied refuses a switch, or a verdict on the rows, while rows of the first copy are missing.
 func (j *Job) copied(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	into, err := move.StreamsInto(m)
 	if err != nil || w.Dry() {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/apply"
+	"github.com/pelorusdb/pelorus/internal/move/definition"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/move/feed"
 	"github.com/pelorusdb/pelorus/internal/move/index"
@@ -207,19 +208,19 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	}
 	definitions, keys := map[string]string{}, map[string]string{}
 	for i, t := range tables {
-		_, rows, err := from.QueryAll(ctx, "SHOW CREATE TABLE "+t.String())
+		text, err := definition.Read(ctx, from, t.Database, t.Name)
 		if err != nil {
 			return err
 		}
-		definition := strings.Replace(index.Collated(rows[0][1].String()), value.Ident(t.Name), value.Ident(there[i].Name), 1)
+		text = strings.Replace(index.Collated(text), value.Ident(t.Name), value.Ident(there[i].Name), 1)
 		if there[i].Name != t.Name { // a copy beside others, to which nothing ties it
-			definition = index.Unbound(definition)
+			text = index.Unbound(text)
 		}
 		if !j.EarlyIndexes {
-			keys[t.Name] = index.Later(definition)
-			definition = index.Without(definition)
+			keys[t.Name] = index.Later(text)
+			text = index.Without(text)
 		}
-		definitions[there[i].Name] = definition
+		definitions[there[i].Name] = text
 	}
 	if err := j.noteKeys(ctx, w, keys); err != nil {
 		return err

@@ -174,6 +174,7 @@ func (j *job) unmoved(ctx context.Context, p *servers.Primary, database string) 
 	in := value.String(database)
 	rows, err := j.AskAdministrator(ctx, p, "SELECT 'view', table_name FROM information_schema.views WHERE table_schema = "+in+
 		" UNION ALL SELECT LOWER(routine_type), routine_name FROM information_schema.routines WHERE routine_schema = "+in+
+		" UNION ALL SELECT 'sequence', table_name FROM information_schema.tables WHERE table_type = 'SEQUENCE' AND table_schema = "+in+
 		" UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_schema = "+in)
 	if err != nil || len(rows) == 0 {
 		return err

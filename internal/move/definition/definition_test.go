@@ -1,0 +1,68 @@
+package definition
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/servers"
+)
+
+// TestRead: a table that is made by what was read has the same members and defaults, byte for byte.
+func TestRead(t *testing.T) {
+	columns := []string{
+		"ENUM('a', '😀', '?', 'it''s ?)', '😁') COLLATE utf8mb4_bin NOT NULL DEFAULT '😁'", "SET('😀', 'a', '😁') COLLATE utf8mb4_bin DEFAULT '😀,a'", "ENUM(x'ff', x'fe', 'a') CHARSET binary",
+		"ENUM('é?', 'b') CHARSET latin1 DEFAULT 'é?'", "ENUM('😀', '😁') CHARSET utf16 COLLATE utf16_bin DEFAULT '😁'", `VARCHAR(9) DEFAULT '😀\\''é' COMMENT 'why? DEFAULT ''?'''`,
+		"CHAR(3) DEFAULT '😀' INVISIBLE", "BINARY(4) DEFAULT x'ff0027'", "VARBINARY(4) DEFAULT x'5cfe'", "TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
+	}
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		ask := func(sql string) string {
+			t.Helper()
+			_, rows, err := c.QueryAll(t.Context(), sql)
+			if err != nil {
+				t.Fatalf("%s: %v", sql, err)
+			}
+			return fmt.Sprint(rows)
+		}
+		ask("CREATE DATABASE a")
+		ask("CREATE DATABASE b")
+		for i, column := range columns {
+			const odd = "`it's\n  ``?`"
+			name := fmt.Sprint("t", i)
+			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + column + ")")
+			text, err := Read(t.Context(), c, "a", name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ask(strings.Replace(text, "CREATE TABLE ", "CREATE TABLE b.", 1))
+			has := func(table string) string {
+				ask("INSERT INTO " + table + " (id, " + odd + ") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
+				return ask("SELECT HEX(" + odd + ") FROM " + table + " ORDER BY id")
+			}
+			if want, got := has("a."+name), has("b."+name); got != want {
+				t.Errorf("%s has %s, and %s by\n%s", column, want, got, text)
+			}
+		}
+	})
+}
+
+// FuzzGaps: whatever a server prints, gaps are whole literals that follow each other.
+func FuzzGaps(f *testing.F) {
+	f.Add("CREATE TABLE `t` (\n  `e` enum('?',x'ff','a''?') DEFAULT '?',\n  `b` binary(2) DEFAULT '\xff\\0'\n)")
+	f.Fuzz(func(t *testing.T, definition string) {
+		end := 0
+		for _, g := range gaps(definition) {
+			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end || len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'") {
+				t.Fatalf("%+v behind %d", g, end)
+			}
+			end = g.to
+		}
+	})
+}
