@@ -19,7 +19,7 @@ import (
 // Session are the statements that prepare a session for those of this package: values come as they are stored, in their own character sets, and
 // times in UTC, also dates that no calendar has.
 func Session() []string {
-	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', group_concat_max_len = " + itoa(listBytes)}
+	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', sql_quote_show_create = 1, group_concat_max_len = " + itoa(listBytes)}
 }
 
 // Column is a column as information_schema.COLUMNS describes it.

@@ -39,7 +39,7 @@ func TestPromises(t *testing.T) {
 				name string
 				keep func()
 			}{
-				{"what is no table is not left behind", func() { w.refusesMore(family) }},
+				{"what would not arrive as it is", func() { w.refusesMore(family) }},
 				{"of two creates one wins", w.twoAtOnce}, {"cancel leaves what was there", w.leavesFound}, {"cancel in the middle of the copy", w.cancelsCopy},
 				{"a replica that lags", w.waitsForReplica}, {"pause, and errors that stay", w.pauses}, {"a switch among obstacles", w.switchesAnyway},
 			} {
@@ -107,23 +107,39 @@ func (w *world) stream(what string, ok func(*tabletv1.StreamStatus) bool) {
 
 const tablesHere = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY BINARY table_name"
 
+// refuses wants a create to fail for a reason, while something is on some shards.
+func (w *world) refuses(why, kind, definition string, on ...string) {
+	for _, shard := range on {
+		must(w.t, w.sql(shard, "CREATE "+kind+" other "+definition))
+	}
+	w.node(func(ctx context.Context, r *run.Runner) {
+		_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
+		must(w.t, err)
+		rec, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+		if rec.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(rec.String(), why) {
+			w.t.Errorf("beside a %s: %v (%v)", kind, rec, err)
+		}
+	})
+	for _, shard := range on {
+		must(w.t, w.sql(shard, "DROP "+kind+" other"))
+	}
+}
+
 func (w *world) refusesMore(family string) {
-	more := [][2]string{{"view", "AS SELECT 1"}}
+	w.refuses("would lack it: view other", "VIEW", "AS SELECT 1", one)
 	if family == real.MariaDB {
-		more = append(more, [2]string{"sequence", ""})
+		w.refuses("would lack it: sequence other", "SEQUENCE", "", one)
 	}
-	for _, m := range more {
-		must(w.t, w.sql(one, "CREATE "+m[0]+" other "+m[1]))
-		w.node(func(ctx context.Context, r *run.Runner) {
-			_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
-			must(w.t, err)
-			rec, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
-			if rec.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(rec.String(), "would lack it: "+m[0]+" other") {
-				w.t.Errorf("beside a %s: %v (%v)", m[0], rec, err)
-			}
-		})
-		must(w.t, w.sql(one, "DROP "+m[0]+" other"))
-	}
+	doc, rev, err := w.topo.VSchema(w.t.Context(), "shop")
+	must(w.t, err)
+	more := strings.Replace(doc.GetJson(), `"country":`, `"other": {"type": "reference"}, "country":`, 1)
+	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: &more}, rev)
+	must(w.t, err)
+	w.refuses("whose members servers print as ?", "TABLE", "(id INT PRIMARY KEY, e ENUM('😀'))", one, low)
+	_, rev, err = w.topo.VSchema(w.t.Context(), "shop")
+	must(w.t, err)
+	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: doc.Json}, rev)
+	must(w.t, err)
 }
 
 func (w *world) twoAtOnce() {

@@ -16,6 +16,8 @@ func TestRead(t *testing.T) {
 		"ENUM('a', '😀', '?', 'it''s ?)', '😁') COLLATE utf8mb4_bin NOT NULL DEFAULT '😁'", "SET('😀', 'a', '😁') COLLATE utf8mb4_bin DEFAULT '😀,a'", "ENUM(x'ff', x'fe', 'a') CHARSET binary",
 		"ENUM('é?', 'b') CHARSET latin1 DEFAULT 'é?'", "ENUM('😀', '😁') CHARSET utf16 COLLATE utf16_bin DEFAULT '😁'", `VARCHAR(9) DEFAULT '😀\\''é' COMMENT 'why? DEFAULT ''?'''`,
 		"CHAR(3) DEFAULT '😀' INVISIBLE", "BINARY(4) DEFAULT x'ff0027'", "VARBINARY(4) DEFAULT x'5cfe'", "TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
+		"FLOAT DEFAULT 1234567", "FLOAT NOT NULL DEFAULT -1.2345678e-20", "FLOAT(9, 2) UNSIGNED ZEROFILL DEFAULT 12345.67", "FLOAT DEFAULT (1234567 + id)", "ENUM(x'ed40', x'8790') CHARSET cp932",
+		"ENUM('yes', '?') DEFAULT (id)", "VARCHAR(5) DEFAULT '?' CHECK (%s <> CONCAT('x', id))", "ENUM('a', 'b', 'c', 'd', 'e', '?') DEFAULT 'a' CHECK (%s <> '?')",
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
@@ -36,17 +38,21 @@ func TestRead(t *testing.T) {
 		for i, column := range columns {
 			const odd = "`it's\n  ``?`"
 			name := fmt.Sprint("t", i)
-			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + column + ")")
+			if s.Family == servers.MySQL { // its constraints of several columns belong to the table
+				column = strings.Replace(column, " CHECK", ", CHECK", 1)
+			}
+			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + strings.ReplaceAll(column, "%s", odd) + ")")
+			has := func(table string) string {
+				ask("INSERT INTO " + table + " (id, " + odd + ") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
+				return ask("SELECT HEX(" + odd + "), " + odd + " * 1e0 FROM " + table + " ORDER BY id")
+			}
+			want := has("a." + name)
 			text, err := Read(t.Context(), c, "a", name)
 			if err != nil {
 				t.Fatal(err)
 			}
 			ask(strings.Replace(text, "CREATE TABLE ", "CREATE TABLE b.", 1))
-			has := func(table string) string {
-				ask("INSERT INTO " + table + " (id, " + odd + ") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
-				return ask("SELECT HEX(" + odd + ") FROM " + table + " ORDER BY id")
-			}
-			if want, got := has("a."+name), has("b."+name); got != want {
+			if got := has("b." + name); got != want {
 				t.Errorf("%s has %s, and %s by\n%s", column, want, got, text)
 			}
 		}
@@ -59,7 +65,7 @@ func FuzzGaps(f *testing.F) {
 	f.Fuzz(func(t *testing.T, definition string) {
 		end := 0
 		for _, g := range gaps(definition) {
-			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end || len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'") {
+			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end || !g.float && (len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'")) {
 				t.Fatalf("%+v behind %d", g, end)
 			}
 			end = g.to

@@ -28,7 +28,7 @@ func Tables(ctx context.Context, s Session, database string, only []string) ([]*
 		}
 		in += " AND table_name IN (" + strings.Join(names, ", ") + ")"
 	}
-	_, tables, err := s.QueryAll(ctx, "SELECT table_name FROM information_schema.tables"+in+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
+	_, tables, err := s.QueryAll(ctx, "SELECT table_name, engine FROM information_schema.tables"+in+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
 	if err != nil {
 		return nil, fmt.Errorf("list the tables of %s: %w", database, err)
 	}
@@ -43,6 +43,9 @@ func Tables(ctx context.Context, s Session, database string, only []string) ([]*
 	var out []*move.Table
 	for _, row := range tables {
 		name := row[0].String()
+		for i := range indexes[name] { // in MEMORY hashes are the usual kind of index, without a column of their own
+			indexes[name][i].Hashed = indexes[name][i].Hashed && row[1].String() != "MEMORY"
+		}
 		t, err := move.NewTable(database, name, columns[name], indexes[name])
 		if err != nil {
 			return nil, err

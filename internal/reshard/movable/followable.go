@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -87,6 +86,9 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 	if err := periods(ctx, conn, database, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
+	if err := sequenced(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+		return err
+	}
 	if err := zoned(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
@@ -128,10 +130,7 @@ func transactional(ctx context.Context, conn *client.Conn, where string) error {
 		strings.Join(names, ", "), value.Ident(rows[0][0].String()))))
 }
 
-// overlapping finds the end of a key of MariaDB that has a period in it.
-var overlapping = regexp.MustCompile("(?m)^  (PRIMARY|UNIQUE) KEY .*` WITHOUT OVERLAPS\\)")
-
-// periods refuses tables with such a key, in which servers let no row take the place of another. where chooses the tables of a database.
+// periods refuses tables with a key of MariaDB that has a period in it, in which servers let no row take the place of another. where chooses the tables of a database.
 func periods(ctx context.Context, conn *client.Conn, database, where string) error {
 	if !conn.IsMariaDB() {
 		return nil
@@ -146,10 +145,20 @@ func periods(ctx context.Context, conn *client.Conn, database, where string) err
 		if err != nil {
 			return err
 		}
-		if overlapping.MatchString(rows[0][1].String()) {
+		if strings.Contains(rows[0][1].String(), "` WITHOUT OVERLAPS)") {
 			return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
 				"table %s has a key WITHOUT OVERLAPS, into which streams can't write: make it a key of the same columns and the period's beginning until the rows are moved", t[0])))
 		}
 	}
 	return nil
+}
+
+// sequenced refuses tables with a default that is drawn from one of MariaDB's sequences, which stays where it is. where chooses the tables.
+func sequenced(ctx context.Context, conn *client.Conn, where string) error {
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, column_name FROM information_schema.columns WHERE "+where+" AND column_default LIKE '%nextval(`%' ORDER BY 1, 2 LIMIT 1")
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"column %s of table %s takes its default from a sequence of the server, which is not moved: drop the default, and give the table an `auto_increment` in the vschema", rows[0][1], rows[0][0])))
 }

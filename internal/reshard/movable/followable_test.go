@@ -50,6 +50,9 @@ func TestFollowable(t *testing.T) {
 			try(root, "table room has a key WITHOUT OVERLAPS")
 			run("ALTER TABLE shop.room DROP PRIMARY KEY, ADD PRIMARY KEY (id, since, until)")
 			try(root, "")
+			run("CREATE SEQUENCE shop.numbers", "ALTER TABLE shop.room ADD n INT DEFAULT (NEXT VALUE FOR shop.numbers)")
+			try(root, "column n of table room takes its default from a sequence")
+			run("DROP TABLE shop.room, shop.numbers")
 		} else {
 			run("SET GLOBAL binlog_row_value_options = PARTIAL_JSON")
 			try(root, "binlog_row_value_options is PARTIAL_JSON")

@@ -97,6 +97,10 @@ func (j *Job) verify(ctx context.Context, w *run.Work, heal bool) error {
 			return err
 		}
 	}
+	var early error
+	if asked {
+		early = j.copied(ctx, w, m)
+	}
 	s, err := j.openSides(ctx, m, true)
 	if err != nil {
 		return err
@@ -140,8 +144,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, heal bool) error {
 	}
 	w.Explain(c.result(j.ID))
 	if c.wrong > 0 {
-		if err := j.copied(ctx, w, m); run.Hopeless(err) { // rows that have not come yet are no news
-			return err
+		if run.Hopeless(early) { // rows that had not come yet are no news
+			return early
 		}
 		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows differ: `pelorus workflow show %s` names the first of them", c.wrong, c.rows, j.ID)))
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/servers"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -206,21 +207,9 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	if err := w.Point("tables are written down"); err != nil {
 		return err
 	}
-	definitions, keys := map[string]string{}, map[string]string{}
-	for i, t := range tables {
-		text, err := definition.Read(ctx, from, t.Database, t.Name)
-		if err != nil {
-			return err
-		}
-		text = strings.Replace(index.Collated(text), value.Ident(t.Name), value.Ident(there[i].Name), 1)
-		if there[i].Name != t.Name { // a copy beside others, to which nothing ties it
-			text = index.Unbound(text)
-		}
-		if !j.EarlyIndexes {
-			keys[t.Name] = index.Later(text)
-			text = index.Without(text)
-		}
-		definitions[there[i].Name] = text
+	definitions, keys, err := j.definitions(ctx, from, tables, there)
+	if err != nil {
+		return err
 	}
 	if err := j.noteKeys(ctx, w, keys); err != nil {
 		return err
@@ -232,6 +221,11 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 		if _, err := conn.Exec(ctx, "SET foreign_key_checks = 0"); err != nil {
 			return err
 		}
+		// Else a TIMESTAMP that has no default gets one. Older releases of MariaDB have it for the whole server only.
+		_, err := conn.Exec(ctx, "SET SESSION explicit_defaults_for_timestamp = ON")
+		if _, refused := errors.AsType[*wire.MySQLError](err); err != nil && !refused {
+			return err
+		}
 		for _, name := range made[p.Shard.GetName()] {
 			if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 				return fmt.Errorf("make table %s: %w", name, err)
@@ -239,6 +233,27 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 		}
 		return nil
 	})
+}
+
+// definitions are the statements that make tables, by their names on the targets, and the keys that are made later, by those on the sources.
+func (j *Job) definitions(ctx context.Context, from *client.Conn, tables, there []*move.Table) (definitions, keys map[string]string, err error) {
+	definitions, keys = map[string]string{}, map[string]string{}
+	for i, t := range tables {
+		text, err := definition.Read(ctx, from, t.Database, t.Name)
+		if err != nil {
+			return nil, nil, err
+		}
+		text = strings.Replace(index.Collated(text), value.Ident(t.Name), value.Ident(there[i].Name), 1)
+		if there[i].Name != t.Name { // a copy beside others, to which nothing ties it
+			text = index.Unbound(text)
+		}
+		if !j.EarlyIndexes {
+			keys[t.Name] = index.Later(text)
+			text = index.Without(text)
+		}
+		definitions[there[i].Name] = text
+	}
+	return definitions, keys, nil
 }
 
 // TableNames are the tables that are moved.
@@ -275,6 +290,9 @@ func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, 
 				}
 			case j.Fresh:
 				return Taken(p, t.Name)
+			case slices.ContainsFunc(t.Columns, func(c move.Column) bool { return strings.Contains(c.Type, "?") }): // see package definition
+				return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+					"%s has a table %s already, with an ENUM or SET whose members servers print as ?, so that they can't be compared with the sources': drop it there", p.Path(), t.Name)))
 			default:
 				if err := mayTake(ctx, conn, p.Path(), there[i], t); err != nil {
 					return err
