@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/apply"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
@@ -32,7 +33,7 @@ func newTwins(t *testing.T, family string) *twins {
 	w := &twins{t: t, family: family}
 	for i, c := range []**client.Conn{&w.here, &w.there} {
 		s := servers.StartWith(t, family, servers.Options{ServerID: uint32(i + 1)})
-		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
+		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: move.Session()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -342,7 +343,7 @@ func TestBatches(t *testing.T) {
 			w.both("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT AS (u * 2), PRIMARY KEY (a, b))",
 				"SET SESSION foreign_key_checks = 0")
 			table := w.table("r")
-			stream := w.stream()
+			stream, writer := w.stream(), w.writer()
 			for range 30 {
 				batch, changes := table.NewBatch(), 0
 				w.run(w.here, "BEGIN")
@@ -370,10 +371,10 @@ func TestBatches(t *testing.T) {
 						changes += w.collect(table, batch, e)
 					}
 				}
-				statements := statements(batch, 2000)
-				w.run(w.there, statements...)
-				if rnd.IntN(3) == 0 {
-					w.run(w.there, statements...)
+				for range 1 + rnd.IntN(2) {
+					if err := writer.Write(t.Context(), []*move.Batch{batch}, "", ""); err != nil {
+						t.Fatal(err)
+					}
 				}
 				if rows, found := w.compare(table, 50); found != nil {
 					t.Fatalf("after %d changes to %d rows: %v", changes, rows, found)
@@ -381,6 +382,17 @@ func TestBatches(t *testing.T) {
 			}
 		})
 	}
+}
+
+// writer writes to the second server as a stream does, which sees to the claims of a batch's statements.
+func (w *twins) writer() *apply.Writer {
+	w.t.Helper()
+	w.run(w.there, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", move.CreateStream("s", 0, "", ""))
+	writer, _, _, err := apply.Take(w.t.Context(), w.there, "s", 1)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return writer
 }
 
 // stream reads what is changed on the first server from now on.
