@@ -302,14 +302,17 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	}
 }
 
+// mostConditions is how many rows a DELETE names by a condition each. Servers try one after the other on each row that they find: a row takes 10 to 25 µs among 50, and 200 µs among 2,400.
+const mostConditions = 64
+
 // deletes removes rows by their conditions, or if they are listed by the numbers that are their keys, which servers make less work of.
 func (t *Table) deletes(gone []string, listed bool, most int, yield func(sql string, from, to int) bool) bool {
-	begin := "DELETE FROM " + t.String() + " WHERE "
-	if !listed {
-		return pack(begin, gone, " OR ", most, yield)
+	begin, between, end, n := "DELETE FROM "+t.String()+" WHERE ", " OR ", "", mostConditions
+	if listed {
+		begin, between, end, n = begin+t.quotedKey()[0]+" IN (", ", ", ")", mostListed
 	}
-	for keys := range slices.Chunk(gone, mostListed) {
-		if !pack(begin+t.quotedKey()[0]+" IN (", keys, ", ", most, func(sql string, from, to int) bool { return yield(sql+")", from, to) }) {
+	for some := range slices.Chunk(gone, n) {
+		if !pack(begin, some, between, most, func(sql string, from, to int) bool { return yield(sql+end, from, to) }) {
 			return false
 		}
 	}
@@ -324,14 +327,15 @@ func (t *Table) is(names []string, place, home Place) string {
 		if c.class() == text {
 			name, literal = "CAST("+name+" AS BINARY)", "CAST("+literal+" AS BINARY)"
 		}
-		b.WriteString(" AND " + name + " <=> " + literal)
+		b.WriteString(" AND " + name + " <=> " + c.equal(literal))
 	}
 	for i, name := range names {
 		if i > 0 {
 			b.WriteString(" AND ")
 		}
-		b.WriteString(name + " = " + place[i])
-		if c := &t.Columns[t.key[i]]; c.class() == text {
+		c := &t.Columns[t.key[i]]
+		b.WriteString(name + " = " + c.equal(place[i]))
+		if c.class() == text {
 			exactly(c, name, place[i])
 		}
 	}

@@ -2,6 +2,8 @@ package move_test
 
 import (
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
@@ -64,5 +66,38 @@ func TestShared(t *testing.T) {
 		if got := statements(c.table); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q,\nwant %q", name, got, c.want)
 		}
+	}
+}
+
+// TestFewConditions: however many bytes a statement may have, none has so many conditions that a server's time grows with their square, and no row is left out for that.
+func TestFewConditions(t *testing.T) {
+	const n = 1234
+	made, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	made = made.Shared([]string{"owner"})
+	b := made.NewBatch()
+	for i := range n {
+		row := made.RowOfText([][]byte{[]byte(strconv.Itoa(i)), []byte("7")})
+		b.Change(row, row)
+	}
+	named := map[string]int{}
+	for sql, claim := range b.Statements(1 << 20) {
+		most := 100
+		if claim != nil {
+			sql, most = claim.Standing(), 500
+		}
+		_, where, _ := strings.Cut(sql, " WHERE ")
+		conditions := strings.Split(where, " OR ")
+		if len(conditions) > most {
+			t.Errorf("%d conditions in %.80s", len(conditions), sql)
+		}
+		for _, c := range conditions {
+			named[sql[:6]+c]++
+		}
+	}
+	if len(named) != 2*n {
+		t.Errorf("%d rows are deleted or claimed, want %d of each", len(named), n)
 	}
 }

@@ -17,15 +17,21 @@ type Claim struct {
 	tried []*Row
 }
 
-// claims writes rows without touching others.
-func (t *Table) claims(rows []Row, fresh bool, most int, yield func(string, *Claim) bool) bool {
-	texts := make([]string, len(rows))
-	for i, r := range rows {
-		texts[i] = r.text
+// claims writes rows without touching others. Each statement has no more of them than Standing can ask for at a fair cost: see mostConditions.
+func (t *Table) claims(all []Row, fresh bool, most int, yield func(string, *Claim) bool) bool {
+	for rows := range slices.Chunk(all, mostListed) {
+		texts := make([]string, len(rows))
+		for i, r := range rows {
+			texts[i] = r.text
+		}
+		claim := func(sql string, from, to int) bool {
+			return yield(sql, &Claim{table: t, rows: rows[from:to], fresh: fresh})
+		}
+		if !pack(t.Into("INSERT IGNORE"), texts, ", ", most, claim) {
+			return false
+		}
 	}
-	return pack(t.Into("INSERT IGNORE"), texts, ", ", most, func(sql string, from, to int) bool {
-		return yield(sql, &Claim{table: t, rows: rows[from:to], fresh: fresh})
-	})
+	return true
 }
 
 // Rows is how many rows are claimed.
@@ -92,6 +98,6 @@ func (t *Table) Renew(verb string, at []Place, rows []Row, most int) iter.Seq[st
 	}
 	return func(yield func(string) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql) }
-		_ = pack("DELETE FROM "+t.String()+" WHERE ", gone, " OR ", most, plain) && pack(t.Into(verb), texts, ", ", most, plain)
+		_ = t.deletes(gone, false, most, plain) && pack(t.Into(verb), texts, ", ", most, plain)
 	}
 }

@@ -74,8 +74,8 @@ type Table struct {
 	home []int
 	// others are its other unique keys.
 	others uniques
-	// mixed says that some columns of the key descend, and others do not.
-	mixed bool
+	// descending is what Descending says.
+	descending uint64
 	// canEdit and mustEdit are what editable says.
 	canEdit, mustEdit uint64
 }
@@ -100,8 +100,13 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 		if !ok || t.index == "PRIMARY" || t.key != nil && x.Name != "PRIMARY" && len(key) >= len(t.key) {
 			continue
 		}
-		t.index, t.key = x.Name, key
-		t.mixed = slices.ContainsFunc(x.Parts, func(p Part) bool { return p.Descending != x.Parts[0].Descending })
+		t.index, t.key, t.descending = x.Name, key, 0
+		ascends := slices.ContainsFunc(x.Parts, func(p Part) bool { return !p.Descending })
+		for i, p := range x.Parts {
+			if p.Descending && ascends {
+				t.descending |= 1 << i
+			}
+		}
 	}
 	t.others = t.uniquesOf(indexes)
 	t.canEdit, t.mustEdit = t.editable()
@@ -134,11 +139,6 @@ func (t *Table) Walkable() bool { return t.key != nil }
 // Copyable says whether the rows can be told apart by what is written of them, which a key of generated columns does not allow.
 func (t *Table) Copyable() bool {
 	return t.Walkable() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
-}
-
-// Seekable says that servers find the rows behind a place without reading those before it. They do not for a key that begins with ENUM or SET, and sort all for one of mixed directions.
-func (t *Table) Seekable() bool {
-	return t.Walkable() && !t.mixed && !slices.Contains([]string{"enum", "set"}, t.Columns[t.key[0]].base())
 }
 
 // counted says that the key is one whole number.

@@ -183,39 +183,3 @@ func (t *Table) from() string {
 	}
 	return out
 }
-
-func (t *Table) order() string {
-	return " ORDER BY " + strings.Join(t.quotedKey(), ", ")
-}
-
-// where is the condition for a range, "" for the whole table.
-func (t *Table) where(r Range) string {
-	var parts []string
-	if r.After != nil {
-		parts = append(parts, t.beyond(r.After, ">", false))
-	}
-	if r.Upto != nil {
-		parts = append(parts, t.beyond(r.Upto, "<", true))
-	}
-	if parts == nil {
-		return ""
-	}
-	return " WHERE " + strings.Join(parts, " AND ")
-}
-
-// beyond compares the key with a place, column by column: (a, b) > (1, 2) is right too, but servers read the whole table for it. What stands first is
-// what they look for in the index.
-func (t *Table) beyond(p Place, op string, with bool) string {
-	names := t.Key()
-	last := len(names) - 1
-	out := value.Ident(names[last]) + " " + op
-	if with {
-		out += "="
-	}
-	out += " " + p[last]
-	for i := last - 1; i >= 0; i-- {
-		name := value.Ident(names[i])
-		out = name + " " + op + "= " + p[i] + " AND (" + name + " " + op + " " + p[i] + " OR " + out + ")"
-	}
-	return "(" + out + ")"
-}

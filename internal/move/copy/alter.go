@@ -147,9 +147,7 @@ func (c *copier) halt(ctx context.Context, why error) error {
 	}
 	a, applied := errors.AsType[*alteration](why)
 	if applied && c.now.After != nil && c.now.Table == c.Tables[a.table].Name { // its rows may be in another order behind it
-		next := c.now
-		next.Part, next.After, next.Rows, next.TableRows = next.Part+1, nil, next.Rows-next.TableRows, 0
-		if err := c.send(ctx, c.batches(), next); err != nil {
+		if err := c.send(ctx, c.batches(), c.now.anew()); err != nil {
 			return err
 		}
 	}

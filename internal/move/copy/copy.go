@@ -108,6 +108,8 @@ type Progress struct {
 	After  move.Place `json:"after,omitempty"`
 	Copied bool       `json:"copied,omitempty"`
 	Done   bool       `json:"done,omitempty"`
+	// Descending is that of move.Table, for the order in which After is meant.
+	Descending uint64 `json:"descending,omitempty"`
 	// Rows were copied, TableRows of them of the table under way. Bytes were read for that, also for rows that are copied a second time.
 	Rows      uint64 `json:"rows"`
 	Bytes     uint64 `json:"bytes,omitempty"`
@@ -178,6 +180,9 @@ func Run(ctx context.Context, cfg Config) error {
 	at, err := c.table()
 	if err != nil {
 		return err
+	}
+	if c.now.After != nil && c.now.Descending != c.Tables[at].Descending() { // servers of some releases ignore DESC in a key
+		c.now = c.now.anew()
 	}
 	if err := c.sameHistory(ctx, source); err != nil {
 		return err
@@ -289,6 +294,12 @@ func parseProgress(id, position, text string) (p Progress, err error) {
 		p.Altering = nil
 	}
 	return p, nil
+}
+
+// anew is the progress with which the table under way is copied from its beginning.
+func (p Progress) anew() Progress {
+	p.Part, p.After, p.Rows, p.TableRows = p.Part+1, nil, p.Rows-p.TableRows, 0
+	return p
 }
 
 // table is the number of the table under way.

@@ -148,7 +148,7 @@ func (c *copier) behind(p *part, took time.Duration) (next Progress, at int) {
 	rows, bytes := 0, 0
 	for _, ch := range p.chunks {
 		at, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
-		next.Table, next.After = c.Tables[at].Name, ch.end()
+		next.Table, next.After, next.Descending = c.Tables[at].Name, ch.end(), c.Tables[at].Descending()
 		next.Rows, next.TableRows = next.Rows+uint64(len(ch.rows)), next.TableRows+uint64(len(ch.rows))
 		next.Bytes += uint64(ch.bytes)
 		switch {

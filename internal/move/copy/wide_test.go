@@ -210,6 +210,20 @@ func TestKeys(t *testing.T) {
 	}
 }
 
+// TestOtherOrder: a copy that was begun in another order of the rows than the table has now misses none.
+func TestOtherOrder(t *testing.T) {
+	b := newBed(t, servers.MariaDB)
+	b.both("CREATE DATABASE wide", "CREATE TABLE wide.a (k INT, n INT, PRIMARY KEY (k, n))")
+	b.run(b.from, "INSERT INTO wide.a SELECT 1, id FROM shop.item")
+	b.both()
+	b.whole(1, func(p copy.Progress) bool { return p.After != nil })
+	b.run(b.dial(b.source), "SET sql_log_bin = 0", "ALTER TABLE wide.a DROP PRIMARY KEY, ADD PRIMARY KEY (k, n DESC), ALGORITHM = COPY")
+	p, tables := b.whole(2, func(p copy.Progress) bool { return p.Done })
+	if b.equal(tables); p.Rows != rows || tables[0].Descending() == 0 {
+		t.Errorf("%d rows were copied, in the order %b", p.Rows, tables[0].Descending())
+	}
+}
+
 // TestDiverged: a source that lacks what a target has got from the one before it is not followed. Nor does a position of 100 KB stand in the way.
 func TestDiverged(t *testing.T) {
 	b := newBed(t, servers.MySQL)

@@ -1,0 +1,130 @@
+package diff_test
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/servers"
+)
+
+// orders are keys whose first columns have few values, with those of the nth row.
+var orders = []struct {
+	columns, key, values, family string
+	// slow says that servers can't seek in it.
+	slow bool
+}{
+	{columns: "a INT, b INT", key: "a, b", values: "n % 2, n"},
+	{columns: "a BIGINT UNSIGNED, b INT, c INT", key: "a, b, c", values: "18446744073709551615, n % 2, n"},
+	{columns: "a VARCHAR(255) COLLATE utf8mb4_unicode_ci, b CHAR(9) COLLATE utf8mb4_bin", key: "a, b", values: "ELT(1 + n % 4, 'é', 'E ', 'x', 'X'), n"},
+	{columns: "a VARCHAR(9) COLLATE latin1_german2_ci, b VARCHAR(9) CHARSET utf16", key: "a, b", values: "ELT(1 + n % 3, 'ä', 'ae', 'z'), CONCAT('語', n)"},
+	{columns: "a VARCHAR(9) CHARSET utf8mb3, b VARCHAR(9) COLLATE ascii_bin", key: "a, b", values: "ELT(1 + n % 2, '', 'é'), n"},
+	{columns: "a BINARY(16), b DATETIME(3)", key: "a, b", values: "CHAR(n % 2 * 255), '2020-01-01' + INTERVAL n SECOND"},
+	{columns: "a DATE, b DECIMAL(30, 10)", key: "a, b", values: "ELT(1 + n % 3, '0000-00-00', '2024-00-00', '2024-02-31'), n / 7"},
+	{columns: "a TIMESTAMP(3), b TIME(3)", key: "a, b", values: "ELT(1 + n % 2, '0000-00-00', '2024-01-01'), SEC_TO_TIME(n / 8 - 100)"},
+	{columns: "a YEAR, b BIT(64)", key: "a, b", values: "n % 2 * 2000, 9223372036854775808 - 1000 + n"},
+	{columns: "a UUID, b INT", key: "a, b", values: "CONCAT('123e4567-e89b-12d3-a456-', LPAD(n % 2, 12, '0')), n", family: servers.MariaDB},
+	{columns: "a ENUM('z', '3', ''), b INT", key: "a, b", values: "n % 4, n"},
+	{columns: "a ENUM('it''s', 'x,y'), b INT", key: "a, b", values: "1 + n % 2, n"},
+	{columns: "a SET('z', '1'), b INT", key: "a, b", values: "n % 4, n"},
+	{columns: "a INT, b ENUM('z', 'y'), c INT", key: "a, b, c", values: "7, 1 + n % 2, n"},
+	{columns: "a ENUM('z', 'y'), b SET('z'), c INT", key: "a, b, c", values: "1 + n % 2, n DIV 2 % 2, n"},
+	{columns: "a INT, b ENUM('z', 'y', 'x')", key: "a, b", values: "n DIV 3, 1 + n % 3"},
+	{columns: "a INT, b INT", key: "a, b DESC", values: "n % 2, n"},
+	{columns: "a INT, b INT", key: "a DESC, b DESC", values: "n % 2, n"},
+	{columns: "a INT, b ENUM('z', 'y'), c INT", key: "a DESC, b, c DESC", values: "n % 2, 1 + n DIV 2 % 2, n"},
+	{columns: "a INT, b " + widestSet, key: "a, b", values: "n DIV 3, (1 + n % 3) << 62"},
+	{columns: "a " + widestSet + ", b INT", key: "a, b", values: "(n % 4) << 62 | 1, n", slow: true},
+}
+
+var widestSet = func() string {
+	members := make([]string, 64)
+	for i := range members {
+		members[i] = fmt.Sprintf("'m%d'", i)
+	}
+	return "SET(" + strings.Join(members, ", ") + ")"
+}()
+
+// TestOrder: each part of a table has the rows that a read of the whole table has there, and a server touches hardly any others to find, read, sum up or delete them. Else the time of a copy
+// would grow with the square of the rows that begin with the same value.
+func TestOrder(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		w := &twins{t: t, here: conn}
+		w.run(conn, "CREATE DATABASE shop", "USE shop", "CREATE TABLE s (n INT PRIMARY KEY)",
+			"INSERT INTO s WITH RECURSIVE r AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 49) SELECT a.n * 50 + b.n FROM r a, r b")
+		for _, o := range orders {
+			if o.family != "" && o.family != s.Family {
+				continue
+			}
+			w.run(conn, "DROP TABLE IF EXISTS t", fmt.Sprintf("CREATE TABLE t (%s, v INT, PRIMARY KEY (%s))", o.columns, o.key), "INSERT INTO t SELECT "+o.values+", 0 FROM s")
+			table := w.table("t")
+			if err := w.walk(table, o.slow); err != nil || table.Seekable() == o.slow {
+				t.Errorf("PRIMARY KEY (%s) of %.80s, seekable %v: %v", o.key, o.columns, table.Seekable(), err)
+			}
+		}
+	})
+}
+
+// walk goes through a table whose key is its first columns, and says what is wrong first.
+func (w *twins) walk(t *move.Table, slow bool) error {
+	const part = 125
+	all, _ := w.places(t, t.Read(move.Range{}, 1<<20))
+	var after move.Place
+	var ends []move.Place
+	type expected struct {
+		query string
+		rows  []move.Place
+	}
+	var steps []expected
+	gone := t.NewBatch()
+	for rows := range slices.Chunk(all, part) {
+		r := move.Range{After: after, Upto: rows[len(rows)-1]}
+		steps = append(steps, expected{t.Next(after, len(rows)), rows[len(rows)-1:]}, expected{t.Read(move.Range{After: after}, part), rows}, expected{t.Read(r, 2*part), rows}, expected{t.Rows(r), rows})
+		after, ends = r.Upto, append(ends, r.Upto)
+		gone.Change(t.RowAt(after), move.Row{})
+	}
+	steps = append(steps, expected{t.Rows(move.Range{After: after}), nil}, expected{t.RowsAt(ends...), ends}, expected{statements(gone, 1<<20)[0], nil}, expected{t.RowsAt(ends...), nil})
+	sorted := func(rows []move.Place) []move.Place { return slices.SortedFunc(slices.Values(rows), slices.Compare) }
+	for _, s := range steps {
+		switch got, touched := w.places(t, s.query); {
+		case !slices.EqualFunc(sorted(got), sorted(s.rows), slices.Equal):
+			return fmt.Errorf("%d rows are not the %d that are wanted of %.600s", len(got), len(s.rows), s.query)
+		case touched > 2*part && !slow:
+			return fmt.Errorf("%d rows are touched for %.600s", touched, s.query)
+		}
+	}
+	return nil
+}
+
+// places returns those of a query's rows, and how many rows the server has touched for it.
+func (w *twins) places(t *move.Table, query string) (out []move.Place, touched int) {
+	w.run(w.here, "FLUSH LOCAL STATUS")
+	for _, row := range w.query(query) {
+		out = append(out, t.PlaceOf(client.Raw(row)))
+	}
+	for _, row := range w.query("SHOW SESSION STATUS LIKE 'Handler_read%'") {
+		n, err := strconv.Atoi(row[1].String())
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		touched += n
+	}
+	return out, touched
+}
+
+func (w *twins) query(sql string) [][]client.Value {
+	_, rows, err := w.here.QueryAll(w.t.Context(), sql)
+	if err != nil {
+		w.t.Fatalf("%.300s: %v", sql, err)
+	}
+	return rows
+}
