@@ -184,6 +184,8 @@ const (
 	JSONFractions                      // the number 1.0 of a JSON document is written 1.0, and not 1
 	BitwiseBytes                       // BIT_XOR and its like take binary strings as they are, and not as numbers
 	CRC32C                             // CRC32C() is built in
+	FindsKeys                          // keys and certificates in the data directory are used, also those of elliptic curves
+	ReplacesHashed                     // REPLACE and upserts find the right rows by a unique key of hashes
 	capabilityCount
 )
 
@@ -191,7 +193,7 @@ const (
 var capabilityNames = [capabilityCount]string{
 	"offline_mode", "super_read_only", "gtid_tags", "ack_count", "keeps_received", "truncate_on_start", "kill_user", "values_row",
 	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function", "clone_instance", "removed_slave_sql",
-	"json_fractions", "bitwise_bytes", "crc32c",
+	"json_fractions", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
 }
 
 // String is the capability's name.
@@ -214,6 +216,11 @@ func (f *Flavor) Has(c Capability) bool {
 		return !mysql
 	case BitwiseBytes:
 		return f.my(8, 0, 0)
+	case FindsKeys: // since then every build has OpenSSL
+		return f.my(8, 0, 18)
+	case ReplacesHashed: // the releases of May 2024, for MDEV-32837 and MDEV-30046
+		patch, mended := map[[2]int]int{{10, 5}: 25, {10, 6}: 18, {10, 11}: 8, {11, 0}: 6, {11, 1}: 5, {11, 2}: 4}[[2]int{f.version.Major, f.version.Minor}]
+		return f.ma(11, 4, 2) || !mysql && mended && f.version.Patch >= patch
 	case CRC32C:
 		return f.ma(10, 8, 0)
 	case GTIDTags:

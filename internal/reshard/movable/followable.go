@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -86,6 +87,9 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 	if err := periods(ctx, conn, database, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
+	if err := hashed(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+		return err
+	}
 	if err := sequenced(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
 		return err
 	}
@@ -151,6 +155,20 @@ func periods(ctx context.Context, conn *client.Conn, database, where string) err
 		}
 	}
 	return nil
+}
+
+// hashed refuses tables with a unique key of hashes on releases of MariaDB that can't replace rows by one: streams write into sources too, on the way back. where chooses the tables.
+func hashed(ctx context.Context, conn *client.Conn, where string) error {
+	fl, _, err := flavor.Detect(conn.ServerVersion())
+	if err != nil || !fl.IsMariaDB() || fl.Has(flavor.ReplacesHashed) {
+		return err
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, index_name FROM information_schema.statistics WHERE "+where+" AND non_unique = 0 AND index_type = 'HASH' ORDER BY 1, 2 LIMIT 1")
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"key %s of table %s is unique USING HASH, by which this release of MariaDB replaces rows wrongly: upgrade it (10.5.25, 10.6.18, 10.11.8, 11.4.2 or later), or drop the key until the rows are moved", rows[0][1], rows[0][0])))
 }
 
 // sequenced refuses tables with a default that is drawn from one of MariaDB's sequences, which stays where it is. where chooses the tables.

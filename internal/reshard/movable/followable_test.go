@@ -93,3 +93,18 @@ func TestFollowable(t *testing.T) {
 		try(root, "")
 	})
 }
+
+// TestHashed: a key of hashes is refused by the release that a server says it is. 10.5.23 answers a REPLACE that swaps two values of one with "Duplicate entry".
+func TestHashed(t *testing.T) {
+	for release, refused := range map[string]bool{"10.11.7": true, "10.11.8": false} {
+		s := servers.StartWith(t, servers.MariaDB, servers.Options{Extra: []string{"version = " + release + "-MariaDB"}})
+		c, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", InitSQL: []string{"CREATE DATABASE shop", "CREATE TABLE shop.page (id INT PRIMARY KEY, url TEXT UNIQUE)"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if err := movable.Followable(t.Context(), c, "shop", nil); refused != (err != nil) || refused && !strings.Contains(err.Error(), "key url of table page") {
+			t.Errorf("%s: %v", release, err)
+		}
+	}
+}
