@@ -301,8 +301,9 @@ func TestSocketPath(t *testing.T) {
 func TestCopyTree(t *testing.T) {
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	contents := map[string][]byte{
-		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*copyBlock), "sub/deep/mixed": append(make([]byte, copyBlock), "end"...),
-		"tail": append(bytes.Repeat([]byte{7}, copyBlock), make([]byte, copyBlock+5)...),
+		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*holeBlock), "sub/deep/mixed": append(make([]byte, holeBlock), "end"...),
+		"tail":    append(bytes.Repeat([]byte{7}, holeBlock), make([]byte, holeBlock+5)...),
+		"stripes": bytes.Repeat(append([]byte{7}, make([]byte, 2*holeBlock-1)...), 3),
 	}
 	for name, b := range contents {
 		path := filepath.Join(from, name)
@@ -312,6 +313,9 @@ func TestCopyTree(t *testing.T) {
 		if err := os.WriteFile(path, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
+	}
+	if err := hollowTree(from); err != nil {
+		t.Fatal(err)
 	}
 	if err := copyTree(from, to); err != nil {
 		t.Fatal(err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -12,18 +11,15 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/pelorusdb/pelorus/internal/filelock"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 const (
 	// templateFormat changes when templates made by older releases must not be used any more.
-	templateFormat = 1
+	templateFormat = 2
 	// initTime bounds the initialisation of a data directory: 3 s on an idle machine of 2 cores.
 	initTime = 3 * time.Minute
-	// copyBlock is the unit in which runs of zeroes are left out of copies.
-	copyBlock = 64 << 10
 )
 
 // CacheDefault is the directory for initialised data directories of this user, or "off" if the user has no cache.
@@ -67,6 +63,11 @@ func (s *Server) Initialise(ctx context.Context) error {
 		if err := copyTree(tmpl, building); err != nil {
 			return fmt.Errorf("copy the initialised data directory %s: %w", tmpl, err)
 		}
+		if s.Binary().Flavor.Has(flavor.FindsKeys) {
+			if err := makeKeys(building); err != nil {
+				return fmt.Errorf("make the server's keys: %w", err)
+			}
+		}
 	}
 	if err := os.Rename(building, s.DataDir()); err != nil {
 		return fmt.Errorf("put the data directory in place: %w", err)
@@ -101,14 +102,17 @@ func (s *Server) template(ctx context.Context, cache string) (string, error) {
 	if err := dropIdentity(building); err != nil {
 		return "", err
 	}
+	if err := hollowTree(building); err != nil {
+		return "", fmt.Errorf("leave the zeroes out of the template: %w", err)
+	}
 	if err := os.Rename(building, dir); err != nil {
 		return "", fmt.Errorf("put the template in place: %w", err)
 	}
 	return dir, nil
 }
 
-// dropIdentity removes what must differ between servers: the server's uuid, keys and certificates. The server makes them
-// anew when it starts.
+// dropIdentity removes what must differ between servers: the server's uuid, keys and certificates. Each copy gets
+// its own, by makeKeys or when the server starts.
 func dropIdentity(dir string) error {
 	pems, err := filepath.Glob(filepath.Join(dir, "*.pem"))
 	if err != nil {
@@ -165,83 +169,6 @@ func (s *Server) initCommand(ctx context.Context, dir, tmp string) (*exec.Cmd, e
 func isExecutable(path string) bool {
 	st, err := os.Stat(path)
 	return err == nil && st.Mode().IsRegular() && st.Mode().Perm()&0o111 != 0
-}
-
-// copyTree copies a directory of ordinary files and directories and flushes it to the disk.
-func copyTree(from, to string) error {
-	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		rel, err := filepath.Rel(from, path)
-		if err != nil {
-			return err
-		}
-		target := filepath.Join(to, rel)
-		switch {
-		case d.IsDir():
-			return os.MkdirAll(target, 0o750)
-		case d.Type().IsRegular():
-			return CopyFile(path, target)
-		}
-		return fmt.Errorf("%s is neither a file nor a directory", path)
-	})
-}
-
-// CopyFile makes a copy that is on the disk when it returns: it shares the blocks of the file where the file system can, and leaves
-// holes for zeroes where it cannot. A file of that name must not be there.
-func CopyFile(from, to string) (err error) {
-	in, err := os.Open(from)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o640)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, out.Close()) }()
-	if unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil {
-		return out.Sync()
-	}
-	size, err := copySparse(out, in)
-	if err != nil {
-		return err
-	}
-	if err := out.Truncate(size); err != nil {
-		return err
-	}
-	return out.Sync()
-}
-
-// copySparse copies block by block, seeking over blocks of zeroes. It returns the size that the copy must have.
-func copySparse(out io.WriterAt, in io.Reader) (int64, error) {
-	buf := make([]byte, copyBlock)
-	var at int64
-	for {
-		n, err := io.ReadFull(in, buf)
-		if n > 0 && !allZero(buf[:n]) {
-			if _, err := out.WriteAt(buf[:n], at); err != nil {
-				return at, err
-			}
-		}
-		at += int64(n)
-		switch {
-		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return at, nil
-		case err != nil:
-			return at, err
-		}
-	}
-}
-
-func allZero(b []byte) bool {
-	for _, c := range b {
-		if c != 0 {
-			return false
-		}
-	}
-	return true
 }
 
 func lastBytes(s string, n int) string {
