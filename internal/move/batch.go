@@ -109,7 +109,7 @@ func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, err
 	if r == nil {
 		return Row{}, buf, nil
 	}
-	if !t.fits(r.Len()) {
+	if !t.fits(r.Table()) {
 		return Row{}, buf, t.unlike(r)
 	}
 	return t.row(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
@@ -129,7 +129,7 @@ func (t *Table) placeOfRow(r *event.Row) (Row, error) {
 	if r == nil {
 		return Row{}, nil
 	}
-	if !t.fits(r.Len()) {
+	if !t.fits(r.Table()) {
 		return Row{}, t.unlike(r)
 	}
 	places := make(Place, t.atHand())

@@ -50,7 +50,7 @@ func (t *Table) editable() (can, must uint64) {
 
 // edited are the columns that are set to make one row of a replication stream of another; 0 if that is no edit.
 func (t *Table) edited(before, after *event.Row) (columns uint64) {
-	if t.canEdit == 0 || t.home != nil || !t.fits(before.Len()) || !t.fits(after.Len()) {
+	if t.canEdit == 0 || t.home != nil || !t.fits(after.Table()) {
 		return 0
 	}
 	for _, at := range t.written {

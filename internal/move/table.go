@@ -207,7 +207,7 @@ func (t *Table) Define(logged *event.Table) error {
 	for _, c := range t.Columns {
 		all = append(all, event.Definition{Name: c.Name, Type: c.Type, Charset: c.Charset})
 	}
-	if t.fits(len(logged.Columns)) {
+	if t.fits(logged) {
 		for _, c := range logged.Columns[len(all):] {
 			all = append(all, event.Definition{Name: hashPrefix + strings.TrimPrefix(c.Name, hashPrefix), Type: "bigint unsigned"})
 		}
@@ -215,9 +215,10 @@ func (t *Table) Define(logged *event.Table) error {
 	return logged.Define(all)
 }
 
-// fits says whether a replication stream may have so many columns for the table.
-func (t *Table) fits(columns int) bool {
-	return columns == len(t.Columns) || columns == len(t.Columns)+t.others.hashed
+// fits says whether a replication stream has as many columns as the table, besides those of hashes. Where it names them they need not be those of this table's keys: that may be described by a target.
+func (t *Table) fits(logged *event.Table) bool {
+	more := len(logged.Columns) - len(t.Columns)
+	return more == 0 || more == t.others.hashed || more > 0 && t.Internal(logged.Columns[len(t.Columns)].Name)
 }
 
 // Internal says that a column of a replication stream is the server's own, and none of the table. That may be nil if it is gone.

@@ -135,7 +135,9 @@ func (w *world) refusesMore(family string) {
 	more := strings.Replace(doc.GetJson(), `"country":`, `"other": {"type": "reference"}, "country":`, 1)
 	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: &more}, rev)
 	must(w.t, err)
-	w.refuses("whose members servers print as ?", "TABLE", "(id INT PRIMARY KEY, e ENUM('😀'))", one, low)
+	must(w.t, w.sql(high, "CREATE TABLE other (id INT PRIMARY KEY, e ENUM('?'))"))
+	w.refuses(high+": PLR1716: refused: table other is there already, with an ENUM", "TABLE", "(id INT PRIMARY KEY, e ENUM('😀'))", one, low) // the one before it is taken
+	must(w.t, w.sql(high, "DROP TABLE other"))
 	_, rev, err = w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
 	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: doc.Json}, rev)

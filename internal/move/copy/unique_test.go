@@ -76,6 +76,19 @@ func TestUniqueBacklog(t *testing.T) {
 	}
 }
 
+// TestOtherHashes: a stream goes on where the source has a key of hashes of which the table's description does not know.
+func TestOtherHashes(t *testing.T) {
+	b := newBed(t, servers.MariaDB)
+	b.both("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY, u INT)")
+	b.whole(1, func(p copy.Progress) bool { return p.Done })
+	unlogged := b.dial(b.source)
+	b.run(unlogged, "SET sql_log_bin = 0", "ALTER TABLE wide.a ADD UNIQUE u (u) USING HASH")
+	b.run(b.from, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ", "INSERT INTO wide.a VALUES (1, 1), (2, 2)", "UPDATE wide.a SET u = 3 WHERE id = 1", "DELETE FROM wide.a WHERE id = 2")
+	b.run(unlogged, "ALTER TABLE wide.a DROP KEY u")
+	_, tables := b.whole(2, func(p copy.Progress) bool { return p.Changes == 4 })
+	b.equal(tables)
+}
+
 func columnsOf(table string) string {
 	if table == "step" {
 		return "n"

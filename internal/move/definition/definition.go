@@ -84,12 +84,10 @@ func gaps(definition string) (out []gap) {
 // Read returns the definition of a table. The session must be prepared by move.Session and be in no transaction; where a value has to be asked for, its account must be allowed to make
 // temporary tables in the database.
 func Read(ctx context.Context, conn *client.Conn, database, table string) (string, error) {
-	name := value.Ident(database) + "." + value.Ident(table)
-	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+name)
+	name, text, err := show(ctx, conn, database, table)
 	if err != nil {
-		return "", fmt.Errorf("read the definition of %s: %w", name, err)
+		return "", err
 	}
-	text := rows[0][1].String()
 	for _, g := range slices.Backward(gaps(text)) {
 		var exact string
 		if g.float {
@@ -103,6 +101,35 @@ func Read(ctx context.Context, conn *client.Conn, database, table string) (strin
 		text = text[:g.from] + exact + text[g.to:]
 	}
 	return text, nil
+}
+
+// Members returns exact literals for those members of a table's ENUMs and SETs that are printed with a question mark, in their order. The session must be as for Read.
+func Members(ctx context.Context, conn *client.Conn, database, table string) (out []string, err error) {
+	name, text, err := show(ctx, conn, database, table)
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range gaps(text) {
+		if g.number == "DEFAULT" || !strings.Contains(text[g.from:g.to], "?") {
+			continue
+		}
+		exact, err := ask(ctx, conn, value.Ident(database)+"."+probe, name, g)
+		if err != nil {
+			return nil, fmt.Errorf("ask for the members of column %s of %s: %w", g.column, name, err)
+		}
+		out = append(out, exact)
+	}
+	return out, nil
+}
+
+// show returns a table's name for statements, and what the server prints as its definition.
+func show(ctx context.Context, conn *client.Conn, database, table string) (name, text string, err error) {
+	name = value.Ident(database) + "." + value.Ident(table)
+	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+name)
+	if err != nil {
+		return "", "", fmt.Errorf("read the definition of %s: %w", name, err)
+	}
+	return name, rows[0][1].String(), nil
 }
 
 // ask returns an exact literal of a value, by putting it into a temporary table that has the same column.

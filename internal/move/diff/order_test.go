@@ -52,26 +52,33 @@ var widestSet = func() string {
 // TestOrder: each part of a table has the rows that a read of the whole table has there, and a server touches hardly any others to find, read, sum up or delete them. Else the time of a copy
 // would grow with the square of the rows that begin with the same value.
 func TestOrder(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
-		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
-		if err != nil {
-			t.Fatal(err)
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) { walkAll(t, s.Addr, s.Family) })
+	for _, program := range servers.Older() { // without what only some releases have
+		t.Run(program, func(t *testing.T) { walkAll(t, servers.StartForeign(t, program), "") })
+	}
+}
+
+func walkAll(t *testing.T, addr, family string) {
+	conn, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", InitSQL: move.Session()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	w, rows := &twins{t: t, here: conn}, make([]string, 2500)
+	for n := range rows {
+		rows[n] = fmt.Sprintf("(%d)", n)
+	}
+	w.run(conn, "CREATE DATABASE shop", "USE shop", "CREATE TABLE s (n INT PRIMARY KEY)", "INSERT INTO s VALUES "+strings.Join(rows, ", "))
+	for _, o := range orders {
+		if o.family != "" && o.family != family {
+			continue
 		}
-		defer conn.Close()
-		w := &twins{t: t, here: conn}
-		w.run(conn, "CREATE DATABASE shop", "USE shop", "CREATE TABLE s (n INT PRIMARY KEY)",
-			"INSERT INTO s WITH RECURSIVE r AS (SELECT 0 AS n UNION ALL SELECT n + 1 FROM r WHERE n < 49) SELECT a.n * 50 + b.n FROM r a, r b")
-		for _, o := range orders {
-			if o.family != "" && o.family != s.Family {
-				continue
-			}
-			w.run(conn, "DROP TABLE IF EXISTS t", fmt.Sprintf("CREATE TABLE t (%s, v INT, PRIMARY KEY (%s))", o.columns, o.key), "INSERT INTO t SELECT "+o.values+", 0 FROM s")
-			table := w.table("t")
-			if err := w.walk(table, o.slow); err != nil || table.Seekable() == o.slow {
-				t.Errorf("PRIMARY KEY (%s) of %.80s, seekable %v: %v", o.key, o.columns, table.Seekable(), err)
-			}
+		w.run(conn, "DROP TABLE IF EXISTS t", fmt.Sprintf("CREATE TABLE t (%s, v INT, PRIMARY KEY (%s))", o.columns, o.key), "INSERT INTO t SELECT "+o.values+", 0 FROM s")
+		table := w.table("t")
+		if err := w.walk(table, o.slow); err != nil || table.Seekable() == o.slow {
+			t.Errorf("PRIMARY KEY (%s) of %.80s, seekable %v: %v", o.key, o.columns, table.Seekable(), err)
 		}
-	})
+	}
 }
 
 // walk goes through a table whose key is its first columns, and says what is wrong first.

@@ -191,7 +191,7 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	}
 	made := map[string][]string{}
 	for _, e := range m.GetTargets() {
-		if made[e.GetShard()], err = j.lacks(ctx, w, e, there); err != nil {
+		if made[e.GetShard()], err = j.lacks(ctx, w, e, from, tables, there); err != nil {
 			return err
 		}
 	}
@@ -265,8 +265,8 @@ func TableNames(m *reshardv1.Movement) []string {
 	return out
 }
 
-// lacks are the tables that a target does not have. Those that it has must be like the sources', and empty.
-func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, want []*move.Table) (missing []string, err error) {
+// lacks are the tables that a target does not have, which are to be there as in want. Those that it has must be like the sources', and empty.
+func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table) (missing []string, err error) {
 	err = j.on(ctx, e, func(p *servers.Primary, conn *client.Conn) error {
 		there, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
@@ -274,7 +274,7 @@ func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, 
 		}
 		made, _ := w.Facts().Texts(factMade + e.GetShard())
 		var found []string
-		for _, t := range want {
+		for at, t := range want {
 			i := slices.IndexFunc(there, func(o *move.Table) bool { return o.Name == t.Name })
 			switch {
 			case i < 0:
@@ -290,12 +290,12 @@ func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, 
 				}
 			case j.Fresh:
 				return Taken(p, t.Name)
-			case slices.ContainsFunc(t.Columns, func(c move.Column) bool { return strings.Contains(c.Type, "?") }): // see package definition
-				return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"%s has a table %s already, with an ENUM or SET whose members servers print as ?, so that they can't be compared with the sources': drop it there", p.Path(), t.Name)))
 			default:
 				if err := mayTake(ctx, conn, p.Path(), there[i], t); err != nil {
 					return err
+				}
+				if err := sameMembers(ctx, from, tables[at], conn, there[i]); err != nil {
+					return fmt.Errorf("%s: %w", p.Path(), err)
 				}
 				found = append(found, t.Name)
 			}
@@ -308,6 +308,20 @@ func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, 
 		return errors.Join(w.Set(factMade+e.GetShard(), workflow.Texts(made)), w.Set(factFound+e.GetShard(), workflow.Texts(found)))
 	})
 	return missing, err
+}
+
+// sameMembers refuses a target's table whose ENUMs and SETs only look like the source's: see package definition.
+func sameMembers(ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, there *move.Table) error {
+	want, err := definition.Members(ctx, from, t.Database, t.Name)
+	if err != nil {
+		return err
+	}
+	got, err := definition.Members(ctx, to, there.Database, there.Name)
+	if err != nil || slices.Equal(got, want) {
+		return err
+	}
+	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"table %s is there already, with an ENUM or SET whose members servers print as ?: they are %s, and %s on the sources. Drop it there", there.Name, got, want)))
 }
 
 // Taken refuses a target that has a table already.

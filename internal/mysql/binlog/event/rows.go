@@ -235,6 +235,9 @@ func (r *Row) split(p []byte) (int, bool) {
 // Len is the number of the table's columns.
 func (r *Row) Len() int { return len(r.fields) }
 
+// Table is the one whose row it is.
+func (r *Row) Table() *Table { return r.table }
+
 // Has says whether the row has the column: with binlog_row_image other than FULL it may lack some.
 func (r *Row) Has(i int) bool { return r.fields[i].start != absent }
 
