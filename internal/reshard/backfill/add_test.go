@@ -106,9 +106,9 @@ func TestAdd(t *testing.T) {
 	real.ForEach(t, func(t *testing.T, s *real.Server) {
 		t.Run("the lock is lost", func(t *testing.T) {
 			b := newBed(t, s)
-			b.must(b.add(t.Context(), b.homes[0], []entry{{"('a')", "('a', 0x01)"}}))
+			b.must(b.add(t.Context(), b.homes[0], []entry{{from: "('a')", all: "('a', 0x01)"}}))
 			b.exec(b.app, fmt.Sprint("KILL ", b.conn.ConnectionID()))
-			if err := b.add(t.Context(), b.homes[0], []entry{{"('b')", "('b', 0x01)"}}); err == nil {
+			if err := b.add(t.Context(), b.homes[0], []entry{{from: "('b')", all: "('b', 0x01)"}}); err == nil {
 				t.Error("a lookup row was added after the lock on its owner's row was lost")
 			}
 			b.wantFound("a")
@@ -137,6 +137,15 @@ func TestAdd(t *testing.T) {
 			b.exec(b.app, "BEGIN", "INSERT INTO item VALUES (4, 4, 'd')")
 			b.walk(0, true)
 			b.wantFound("a", "b", "c")
+		})
+		t.Run("lookup rows in latin1 are found again", func(t *testing.T) {
+			b := newBed(t, s, "ALTER TABLE item_name CONVERT TO CHARSET latin1", "UPDATE item SET name = CONCAT('é', name)")
+			b.walk(0, true)
+			rows, err := b.read(t.Context(), b.pick.Rows(move.Range{}))
+			b.must(err)
+			if rows, err = b.doubtful(t.Context(), rows); err != nil || len(rows) > 0 {
+				t.Errorf("%d rows seem to lack theirs (%v)", len(rows), err)
+			}
 		})
 		t.Run("later walks lock only where rows lack", func(t *testing.T) {
 			b := newBed(t, s)

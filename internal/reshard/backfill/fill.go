@@ -251,8 +251,8 @@ func (f *filler) note(ctx context.Context, shard string, at done) error {
 	return f.work.Save(ctx)
 }
 
-// entry is a row of the lookup table, as literals: the values by which rows are found, and all of the row.
-type entry struct{ from, all string }
+// entry is a row of the lookup table, as literals: the values by which rows are found, and all of the row; and the condition for it.
+type entry struct{ from, all, is string }
 
 // entry is the lookup row of one of the owner's, and the place of its home; -1 if it has none.
 func (f *filler) entry(row [][]byte) (e entry, home int, err error) {
@@ -283,7 +283,12 @@ func (f *filler) entry(row [][]byte) (e entry, home int, err error) {
 		return e, -1, err
 	}
 	e.from = "(" + strings.Join(from, ", ") + ")"
-	e.all = "(" + strings.Join(append(from, literal(to)), ", ") + ")"
+	all := append(from, literal(to))
+	_, is := f.lookup()
+	for i := range is {
+		is[i] += " = " + all[i]
+	}
+	e.all, e.is = "("+strings.Join(all, ", ")+")", strings.Join(is, " AND ")
 	return e, home, nil
 }
 
@@ -376,8 +381,11 @@ func (f *filler) insert(ctx context.Context, to *server, list []entry) (added ui
 // count is how many of some lookup rows, at least one, are there.
 func (f *filler) count(ctx context.Context, on *server, list ...entry) (int, error) {
 	table, columns := f.lookup()
-	names := strings.Join(columns, ", ")
-	_, rows, err := on.QueryAll(ctx, "SELECT COUNT(DISTINCT "+names+") FROM "+table+" WHERE ("+names+") IN ("+tuples(list)+")")
+	conditions := make([]string, len(list)) // in (a, b) IN (...) MariaDB does not convert texts to the character sets of their columns
+	for i, e := range list {
+		conditions[i] = e.is
+	}
+	_, rows, err := on.QueryAll(ctx, "SELECT COUNT(DISTINCT "+strings.Join(columns, ", ")+") FROM "+table+" WHERE "+strings.Join(conditions, " OR "))
 	if err != nil {
 		return 0, err
 	}
