@@ -302,8 +302,9 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	}
 }
 
-// mostConditions is how many rows a DELETE names by a condition each. Servers try one after the other on each row that they find: a row takes 10 to 25 µs among 50, and 200 µs among 2,400.
-const mostConditions = 64
+// mostConditions is how many rows a DELETE names by a condition each. Servers try one after the other on each row that they find: a row takes 30 µs among 200, and 200 µs among 2,400. Fewer
+// gain little, and cost round trips.
+const mostConditions = 200
 
 // deletes removes rows by their conditions, or if they are listed by the numbers that are their keys, which servers make less work of.
 func (t *Table) deletes(gone []string, listed bool, most int, yield func(sql string, from, to int) bool) bool {

@@ -84,7 +84,7 @@ func TestFewConditions(t *testing.T) {
 	}
 	named := map[string]int{}
 	for sql, claim := range b.Statements(1 << 20) {
-		most := 100
+		most := 200
 		if claim != nil {
 			sql, most = claim.Standing(), 500
 		}

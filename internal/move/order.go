@@ -1,6 +1,7 @@
 package move
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -91,6 +92,17 @@ func (t *Table) listed(part int) int {
 		return 0
 	}
 	return values
+}
+
+// uncovered is a column that a SELECT of the key needs besides, with its comma, or "". MySQL may take several ranges for dearer than they are, and would rather go through the whole of an index
+// that has all it is asked for, even if it is told to use that index.
+func (t *Table) uncovered() string {
+	for _, at := range t.written {
+		if c := &t.Columns[at]; len(t.key) > 1 && !c.long() && !slices.Contains(t.key, at) {
+			return ", " + value.Ident(c.Name)
+		}
+	}
+	return ""
 }
 
 // members is how many an ENUM or SET has, and 0 for other types. It is too many for an ENUM with commas in its names.

@@ -148,8 +148,11 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 }
 
 // Next reads the place of the last of the next rows behind a place, of which there are n; no row if there are fewer.
-func (t *Table) Next(after Place, n int) string {
-	return "SELECT " + t.keySelect() + t.from() + t.where(Range{After: after}) + t.order() + " LIMIT 1 OFFSET " + itoa(n-1)
+func (t *Table) Next(after Place, n int) string { return t.Nth(Range{After: after}, n) }
+
+// Nth reads the place of the nth row of a range; no row if there are fewer.
+func (t *Table) Nth(r Range, n int) string {
+	return "SELECT " + t.keySelect() + t.uncovered() + t.from() + t.where(r) + t.order() + " LIMIT 1 OFFSET " + itoa(n-1)
 }
 
 // Width is how many keys fit into a range; false if the key is not one whole number, or the range is open.

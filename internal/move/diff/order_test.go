@@ -33,21 +33,23 @@ var orders = []struct {
 	{columns: "a SET('z', '1'), b INT", key: "a, b", values: "n % 4, n"},
 	{columns: "a INT, b ENUM('z', 'y'), c INT", key: "a, b, c", values: "7, 1 + n % 2, n"},
 	{columns: "a ENUM('z', 'y'), b SET('z'), c INT", key: "a, b, c", values: "1 + n % 2, n DIV 2 % 2, n"},
+	{columns: "a " + setOf(2) + ", b " + setOf(2) + ", c " + setOf(2) + ", d " + setOf(2) + ", e INT", key: "a, b, c, d, e", values: "1, 1, 1 + n % 2, 1, n"},
+	{columns: "a " + setOf(8) + ", b " + setOf(8) + ", c INT", key: "a, b, c", values: "100 + n % 2, 7, n"},
 	{columns: "a INT, b ENUM('z', 'y', 'x')", key: "a, b", values: "n DIV 3, 1 + n % 3"},
 	{columns: "a INT, b INT", key: "a, b DESC", values: "n % 2, n"},
 	{columns: "a INT, b INT", key: "a DESC, b DESC", values: "n % 2, n"},
 	{columns: "a INT, b ENUM('z', 'y'), c INT", key: "a DESC, b, c DESC", values: "n % 2, 1 + n DIV 2 % 2, n"},
-	{columns: "a INT, b " + widestSet, key: "a, b", values: "n DIV 3, (1 + n % 3) << 62"},
-	{columns: "a " + widestSet + ", b INT", key: "a, b", values: "(n % 4) << 62 | 1, n", slow: true},
+	{columns: "a INT, b " + setOf(64), key: "a, b", values: "n DIV 3, (1 + n % 3) << 62"},
+	{columns: "a " + setOf(64) + ", b INT", key: "a, b", values: "(n % 4) << 62 | 1, n", slow: true},
 }
 
-var widestSet = func() string {
-	members := make([]string, 64)
+func setOf(n int) string {
+	members := make([]string, n)
 	for i := range members {
 		members[i] = fmt.Sprintf("'m%d'", i)
 	}
 	return "SET(" + strings.Join(members, ", ") + ")"
-}()
+}
 
 // TestOrder: each part of a table has the rows that a read of the whole table has there, and a server touches hardly any others to find, read, sum up or delete them. Else the time of a copy
 // would grow with the square of the rows that begin with the same value.
@@ -74,6 +76,7 @@ func walkAll(t *testing.T, addr, family string) {
 			continue
 		}
 		w.run(conn, "DROP TABLE IF EXISTS t", fmt.Sprintf("CREATE TABLE t (%s, v INT, PRIMARY KEY (%s))", o.columns, o.key), "INSERT INTO t SELECT "+o.values+", 0 FROM s")
+		w.query("ANALYZE TABLE t") // else plans depend on whether the server has come to it by itself
 		table := w.table("t")
 		if err := w.walk(table, o.slow); err != nil || table.Seekable() == o.slow {
 			t.Errorf("PRIMARY KEY (%s) of %.80s, seekable %v: %v", o.key, o.columns, table.Seekable(), err)
@@ -95,7 +98,8 @@ func (w *twins) walk(t *move.Table, slow bool) error {
 	gone := t.NewBatch()
 	for rows := range slices.Chunk(all, part) {
 		r := move.Range{After: after, Upto: rows[len(rows)-1]}
-		steps = append(steps, expected{t.Next(after, len(rows)), rows[len(rows)-1:]}, expected{t.Read(move.Range{After: after}, part), rows}, expected{t.Read(r, 2*part), rows}, expected{t.Rows(r), rows})
+		steps = append(steps, expected{t.Next(after, len(rows)), rows[len(rows)-1:]}, expected{t.Nth(r, 1), rows[:1]},
+			expected{t.Read(move.Range{After: after}, part), rows}, expected{t.Read(r, 2*part), rows}, expected{t.Rows(r), rows})
 		after, ends = r.Upto, append(ends, r.Upto)
 		gone.Change(t.RowAt(after), move.Row{})
 	}
@@ -112,13 +116,13 @@ func (w *twins) walk(t *move.Table, slow bool) error {
 	return nil
 }
 
-// places returns those of a query's rows, and how many rows the server has touched for it.
+// places returns those of a query's rows, and how many rows the server has gone through for it.
 func (w *twins) places(t *move.Table, query string) (out []move.Place, touched int) {
 	w.run(w.here, "FLUSH LOCAL STATUS")
 	for _, row := range w.query(query) {
 		out = append(out, t.PlaceOf(client.Raw(row)))
 	}
-	for _, row := range w.query("SHOW SESSION STATUS LIKE 'Handler_read%'") {
+	for _, row := range w.query("SHOW SESSION STATUS WHERE Variable_name IN ('Handler_read_next', 'Handler_read_prev', 'Handler_read_rnd_next')") {
 		n, err := strconv.Atoi(row[1].String())
 		if err != nil {
 			w.t.Fatal(err)

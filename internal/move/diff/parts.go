@@ -99,7 +99,7 @@ func (w *walk) next(ctx context.Context, side []Session) (next part, ok bool, er
 }
 
 // end is where a part of about n rows ends, nil at the end of the table. Numbers that lie close together are counted off. Of other keys nobody but a server knows the order, so the first one
-// that has enough rows left says it; the others then have about as many up to there.
+// that has enough rows left says it. Others may have far more up to there, all rows of a tenant for example: then the part ends sooner.
 func (w *walk) end(ctx context.Context, side []Session, n int) (move.Place, error) {
 	t := w.table
 	if !t.Walkable() {
@@ -110,16 +110,17 @@ func (w *walk) end(ctx context.Context, side []Session, n int) (move.Place, erro
 			return end, nil
 		}
 	}
+	r, most := move.Range{After: w.after}, max(1, n/len(side))
 	for _, s := range side {
-		_, next, err := s.QueryAll(ctx, t.Next(w.after, max(1, n/len(side))))
+		_, next, err := s.QueryAll(ctx, t.Nth(r, most))
 		if err != nil {
 			return nil, err
 		}
 		if len(next) > 0 {
-			return t.PlaceOf(client.Raw(next[0])), nil
+			r.Upto, most = t.PlaceOf(client.Raw(next[0])), min(n, mostRead/len(side))
 		}
 	}
-	return nil, nil
+	return r.Upto, nil
 }
 
 // learn notes the first look at a part.

@@ -100,6 +100,29 @@ func TestParts(t *testing.T) {
 	}
 }
 
+// TestSkew: where one server of the source has many rows between two of another one, a part does not have them all.
+func TestSkew(t *testing.T) {
+	w := newTwins(t, servers.MariaDB)
+	w.both("CREATE TABLE a (tenant INT, id INT, PRIMARY KEY (tenant, id))")
+	w.run(w.here, "INSERT INTO a SELECT 2, seq FROM seq_1_to_300")
+	w.run(w.there, "INSERT INTO a SELECT 1, seq FROM seq_1_to_2000")
+	w.run(w.here, "CREATE TABLE b LIKE a", "INSERT INTO b SELECT * FROM a UNION SELECT 1, seq FROM seq_1_to_2000")
+	pair := diff.Pair{Source: []diff.Session{w.here, w.there}, Copy: []diff.Session{w.dial()}, Settle: settled, There: func(t *move.Table) *move.Table { return t.As("", "b") }}
+	const part = 100
+	var rows uint64
+	pair.SetPart(part)
+	err := pair.Compare(t.Context(), w.table("a"), nil, func(p diff.Progress) error {
+		pair.SetPart(part)
+		if rows += p.Rows; p.Rows > 2*part || p.Differences != nil {
+			t.Errorf("a part of %d rows up to (%s), with %v", p.Rows, p.At, p.Differences)
+		}
+		return nil
+	})
+	if err != nil || rows != 2300 {
+		t.Errorf("%d rows were compared: %v", rows, err)
+	}
+}
+
 func containsAll(text string, parts []string) bool {
 	return !slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(text, p) })
 }

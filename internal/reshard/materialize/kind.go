@@ -55,7 +55,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	v, err := parseView(spec.GetQuery())
 	if err != nil {
-		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, err.Error())
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, err.Error())
 	}
 	if spec.GetSource() == spec.GetTarget() || len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "name two keyspaces whose shards serve")
