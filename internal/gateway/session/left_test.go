@@ -312,7 +312,7 @@ func TestLookupOfTriedInsert(t *testing.T) {
 	for name, moves := range map[string]bool{"same shards": false, "others": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var top *topo.Topo
+			var shared atomic.Pointer[topo.Topo] // the servers run before it is there
 			var found, refused atomic.Bool
 			var drawn atomic.Int32
 			addr, top := gatewayAndTopology(t, model{says: func(_ uint32, sql string) *said {
@@ -323,7 +323,7 @@ func TestLookupOfTriedInsert(t *testing.T) {
 					return &said{my: &wire.MySQLError{Errno: duplicate, State: "23000", Message: "Duplicate entry 'a@b' for key 'mail'"}}
 				case strings.HasPrefix(sql, "INSERT INTO") && !refused.Swap(true):
 					if moves {
-						if err := top.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("another")}); err != nil {
+						if err := shared.Load().CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("another")}); err != nil {
 							t.Error(err)
 						}
 					}
@@ -331,6 +331,7 @@ func TestLookupOfTriedInsert(t *testing.T) {
 				}
 				return nil
 			}}.start)
+			shared.Store(top)
 			c := dialed(t, addr, "sharded")
 			const insert = "INSERT INTO person (id, mail) VALUES (UUID_SHORT(), 'a@b')"
 			if errno := try(t, c, insert); errno != 0 || !found.Load() || !refused.Load() {
