@@ -137,7 +137,10 @@ func ask(ctx context.Context, conn *client.Conn, temporary, table string, g gap)
 	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " + probeKey + ", "
 	_, err = conn.Exec(ctx, create+g.column+" FROM "+table+" LIMIT 0")
 	if answer, ok := errors.AsType[*wire.MySQLError](err); ok && answer.Errno == errNoColumn {
-		_, err = conn.Exec(ctx, create+"t.* FROM "+table+" t LIMIT 0")
+		var all string
+		if all, err = allColumns(ctx, conn, table); err == nil {
+			_, err = conn.Exec(ctx, create+all+" FROM "+table+" LIMIT 0")
+		}
 	}
 	if err != nil {
 		return "", err
@@ -158,6 +161,16 @@ func ask(ctx context.Context, conn *client.Conn, temporary, table string, g gap)
 		return "", errors.New("the server does not say it")
 	}
 	return "x'" + rows[0][0].String() + "'", nil
+}
+
+// allColumns lists a table's columns for a SELECT, whose * leaves out the invisible ones.
+func allColumns(ctx context.Context, conn *client.Conn, table string) (string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SHOW COLUMNS FROM "+table)
+	names := make([]string, len(rows))
+	for i, row := range rows {
+		names[i] = value.Ident(row[0].String())
+	}
+	return strings.Join(names, ", "), err
 }
 
 // askFloat returns all digits of a default, which a temporary table would not get. Servers say it only beside a row: of an empty table it returns what was printed.

@@ -18,6 +18,7 @@ func TestRead(t *testing.T) {
 		"CHAR(3) DEFAULT '😀' INVISIBLE", "BINARY(4) DEFAULT x'ff0027'", "VARBINARY(4) DEFAULT x'5cfe'", "TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
 		"FLOAT DEFAULT 1234567", "FLOAT NOT NULL DEFAULT -1.2345678e-20", "FLOAT(9, 2) UNSIGNED ZEROFILL DEFAULT 12345.67", "FLOAT DEFAULT (1234567 + id)", "ENUM(x'ed40', x'8790') CHARSET cp932",
 		"ENUM('yes', '?') DEFAULT (id)", "VARCHAR(5) DEFAULT '?' CHECK (%s <> CONCAT('x', id))", "ENUM('a', 'b', 'c', 'd', 'e', '?') DEFAULT 'a' CHECK (%s <> '?')",
+		"VARCHAR(5) DEFAULT '😀' INVISIBLE CHECK (%s <> CONCAT('x', id))",
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
