@@ -72,7 +72,7 @@ func leading(hex string) string { return "CAST(CONV(LEFT(" + hex + ", 16), 16, 1
 // hash is the SHA-2 of a row, in hexadecimal digits, which every server has (MySQL has had no MD5 since 9.6), and costs
 // less than two CRC-32 of the same row. Generated columns are left out: each server computes them.
 func (t *Table) hash() string {
-	var values, missing []string
+	var values, lengths, missing []string
 	// Bytes cost a copy of each value, which is needed only where texts are in several character sets.
 	alike := !slices.ContainsFunc(t.Columns, func(c Column) bool { return c.Charset != "" && c.Charset != "utf8mb4" })
 	separator := "x'1F'"
@@ -87,8 +87,13 @@ func (t *Table) hash() string {
 		if c.Nullable {
 			missing = append(missing, "ISNULL("+value.Ident(c.Name)+")")
 		}
+		if !c.long() && (c.class() == text || c.class() == octets || c.members() > 0) {
+			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
+		}
 		values = append(values, c.comparable(alike))
 	}
+	// Strings may have the separator in them. The length of one of them follows from those of the others.
+	values = append(values, lengths[min(1, len(lengths)):]...)
 	// Without these a NULL could not be told from a column less: CONCAT_WS leaves it out.
 	if len(missing) > 0 {
 		values = append(values, "CONCAT("+strings.Join(missing, ", ")+")")

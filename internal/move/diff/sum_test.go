@@ -41,6 +41,25 @@ func TestFolds(t *testing.T) {
 	}
 }
 
+// TestBorders: it matters in which column a byte is, also if it is the one that stands between the columns in a row's hash.
+func TestBorders(t *testing.T) {
+	const left, right = "'x\x1fy', 'z'", "'x', 'y\x1fz'"
+	for _, family := range servers.Families() {
+		t.Run(family, func(t *testing.T) {
+			w := newTwins(t, family)
+			for _, column := range []string{"VARCHAR(9) CHARSET utf8mb4", "CHAR(9) CHARSET latin1", "VARBINARY(9)", "TINYBLOB", "ENUM(" + left + ", " + right + ")"} {
+				w.both("DROP TABLE IF EXISTS a", fmt.Sprintf("CREATE TABLE a (id INT PRIMARY KEY, a %s, b %[1]s, c %[1]s)", column))
+				const insert = "INSERT INTO a VALUES (1, %s, NULL), (2, NULL, %[1]s), (3, 'x', %[1]s), (4, 'x', " + left + ")"
+				w.run(w.here, fmt.Sprintf(insert, left))
+				w.run(w.there, fmt.Sprintf(insert, right))
+				if _, found := w.compare(w.table("a"), 10); len(found) != 3 {
+					t.Errorf("%s: of 3 differences were found: %v", column, found)
+				}
+			}
+		})
+	}
+}
+
 // TestCharts: where rows are placed by keys that lie close together, a server tells by a chart whether each is its own, at both ends of a range and of the numbers.
 func TestCharts(t *testing.T) {
 	const width = 12
