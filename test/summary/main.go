@@ -123,18 +123,26 @@ func (c *counts) repeat(e event) {
 // own begins what a test says by itself: the place in a file, and a message. Go does not tell which of them are errors.
 var own = regexp.MustCompile(`^    [\w.-]+\.go:\d+: |^panic: `)
 
+// access begins the stack of one of the two parties to a data race.
+var access = regexp.MustCompile(`(?i)^(previous )?(atomic )?(read|write) at 0x`)
+
+// goesOn begins the further lines of a message, and frame those of such a stack.
+const goesOn, frame = "        ", "  "
+
 // said are the last messages of a test, shortened; logs that it has copied to its output are none.
 func said(output []string) string {
 	var messages [][]string
-	within := false
+	within, indent := false, goesOn
 	for _, l := range output {
 		if len(l) > saidLength {
 			l = l[:saidLength] + "...\n"
 		}
 		switch {
 		case own.MatchString(l):
-			messages, within = append(messages, []string{l}), true
-		case !strings.HasPrefix(l, "        ") && !strings.HasPrefix(l, "\t"):
+			messages, within, indent = append(messages, []string{l}), true, goesOn
+		case access.MatchString(l):
+			messages, within, indent = append(messages, []string{l}), true, frame
+		case !strings.HasPrefix(l, indent) && !strings.HasPrefix(l, "\t"):
 			within = false
 		case within:
 			last := &messages[len(messages)-1]

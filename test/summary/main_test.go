@@ -84,6 +84,19 @@ func TestSaid(t *testing.T) {
 	}
 }
 
+// TestSaidOfRace: where a race was is repeated too, and not only that there was one.
+func TestSaidOfRace(t *testing.T) {
+	const (
+		read  = "Read at 0x00c000090180 by goroutine 9:\n  p.serve()\n      a_test.go:26 +0x3e4\n"
+		write = "Previous write at 0x00c000090180 by goroutine 7:\n  p.TestA()\n      a_test.go:18 +0x2f6\n"
+		end   = "    testing.go:1712: race detected during execution of test\n"
+	)
+	report := "WARNING: DATA RACE\n" + read + "\n" + write + "\nGoroutine 9 (running) created at:\n  p.listen()\n==================\n" + end
+	if d := cmp.Diff(read+write+end, said(strings.SplitAfter(report, "\n"))); d != "" {
+		t.Error(d)
+	}
+}
+
 func TestGroups(t *testing.T) {
 	got := groups([]string{"-race", "./a", "--", "--", "./b", "--"})
 	if d := cmp.Diff([][]string{{"-race", "./a"}, {"./b"}}, got); d != "" {
