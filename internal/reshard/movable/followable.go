@@ -58,22 +58,25 @@ func logged(ctx context.Context, conn *client.Conn) error {
 	return err
 }
 
+// among is the condition, with its AND, that a column has the name of one of some tables; "" if none are named.
+func among(column string, tables []string) string {
+	if len(tables) == 0 {
+		return ""
+	}
+	names := make([]string, len(tables))
+	for i, t := range tables {
+		names[i] = value.String(t)
+	}
+	return " AND " + column + " IN (" + strings.Join(names, ", ") + ")"
+}
+
 // Followable refuses tables of a database, all if none are named, whose rows change without the binary log having it, or would be changed twice.
 func Followable(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	if err := logged(ctx, conn); err != nil {
 		return err
 	}
-	in, names := value.String(database), make([]string, len(tables))
-	for i, t := range tables {
-		names[i] = value.String(t)
-	}
-	among := func(column string) string {
-		if len(names) == 0 {
-			return ""
-		}
-		return " AND " + column + " IN (" + strings.Join(names, ", ") + ")"
-	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+in+among("table_name")+" AND table_type = 'SYSTEM VERSIONED' ORDER BY 1 LIMIT 1")
+	in := value.String(database)
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+in+among("table_name", tables)+" AND table_type = 'SYSTEM VERSIONED' ORDER BY 1 LIMIT 1")
 	if err != nil {
 		return err
 	}
@@ -81,22 +84,22 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
 			"table %[1]s is system-versioned, and the history of its rows would be lost: keep a copy of it if you need it, then ALTER TABLE %[1]s DROP SYSTEM VERSIONING", rows[0][0])))
 	}
-	if err := transactional(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+	if err := transactional(ctx, conn, "table_schema = "+in+among("table_name", tables)); err != nil {
 		return err
 	}
-	if err := periods(ctx, conn, database, "table_schema = "+in+among("table_name")); err != nil {
+	if err := periods(ctx, conn, database, "table_schema = "+in+among("table_name", tables)); err != nil {
 		return err
 	}
-	if err := hashed(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+	if err := Replaceable(ctx, conn, database, tables); err != nil {
 		return err
 	}
-	if err := sequenced(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+	if err := sequenced(ctx, conn, "table_schema = "+in+among("table_name", tables)); err != nil {
 		return err
 	}
-	if err := zoned(ctx, conn, "table_schema = "+in+among("table_name")); err != nil {
+	if err := zoned(ctx, conn, "table_schema = "+in+among("table_name", tables)); err != nil {
 		return err
 	}
-	_, rows, err = conn.QueryAll(ctx, "SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE trigger_schema = "+in+among("event_object_table")+
+	_, rows, err = conn.QueryAll(ctx, "SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE trigger_schema = "+in+among("event_object_table", tables)+
 		" AND trigger_name NOT LIKE "+value.String(move.GatePrefix+"%")+" ORDER BY 1 LIMIT 1")
 	if err != nil {
 		return err
@@ -108,7 +111,7 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("trigger %s of table %s would run again where its rows go: drop it", rows[0][0], rows[0][1])))
 	}
 	_, rows, err = conn.QueryAll(ctx, "SELECT constraint_name, table_name, delete_rule, update_rule FROM information_schema.referential_constraints WHERE constraint_schema = "+in+
-		among("table_name")+" AND (delete_rule IN ('CASCADE', 'SET NULL', 'SET DEFAULT') OR update_rule IN ('CASCADE', 'SET NULL', 'SET DEFAULT')) ORDER BY 1 LIMIT 1")
+		among("table_name", tables)+" AND (delete_rule IN ('CASCADE', 'SET NULL', 'SET DEFAULT') OR update_rule IN ('CASCADE', 'SET NULL', 'SET DEFAULT')) ORDER BY 1 LIMIT 1")
 	if err != nil {
 		return err
 	}
@@ -157,13 +160,14 @@ func periods(ctx context.Context, conn *client.Conn, database, where string) err
 	return nil
 }
 
-// hashed refuses tables with a unique key of hashes on releases of MariaDB that can't replace rows by one: streams write into sources too, on the way back. where chooses the tables.
-func hashed(ctx context.Context, conn *client.Conn, where string) error {
+// Replaceable refuses tables of a database, all if none are named, with a unique key of hashes on releases of MariaDB that can't replace rows by one. Streams write into sources too, on the way back.
+func Replaceable(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	fl, _, err := flavor.Detect(conn.ServerVersion())
 	if err != nil || !fl.IsMariaDB() || fl.Has(flavor.ReplacesHashed) {
 		return err
 	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, index_name FROM information_schema.statistics WHERE "+where+" AND non_unique = 0 AND index_type = 'HASH' ORDER BY 1, 2 LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, index_name FROM information_schema.statistics WHERE table_schema = "+value.String(database)+among("table_name", tables)+
+		" AND non_unique = 0 AND index_type = 'HASH' ORDER BY 1, 2 LIMIT 1")
 	if err != nil || len(rows) == 0 {
 		return err
 	}

@@ -230,6 +230,10 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 			if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 				return fmt.Errorf("make table %s: %w", name, err)
 			}
+			// The server decides by itself which keys it keeps as hashes, and may be older than the source.
+			if err := movable.Replaceable(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+				return err
+			}
 		}
 		return nil
 	})
