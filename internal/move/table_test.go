@@ -123,3 +123,30 @@ func TestPlacement(t *testing.T) {
 		t.Error("two columns were taken for a vindex of one")
 	}
 }
+
+// TestOrderOfPlaces: a place that was kept is good for as long as the key stays, whatever becomes of other columns.
+func TestOrderOfPlaces(t *testing.T) {
+	key := index("PRIMARY", "id", "size")
+	with := func(at int, kind string) *move.Table {
+		altered := slices.Clone(columns)
+		altered[at].Type = kind
+		out, err := move.NewTable("shop", "other", altered, []move.Index{key})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return out
+	}
+	was, descending := table(t, key).Order(), index("PRIMARY", "id", "size")
+	descending.Parts[1].Descending = true
+	for name, now := range map[string]*move.Table{
+		"no key": table(t), "a shorter key": table(t, index("PRIMARY", "id")), "columns swapped": table(t, index("PRIMARY", "size", "id")),
+		"another direction": table(t, descending), "members swapped": with(3, "enum('m','s')"),
+	} {
+		if now.Order() == was {
+			t.Errorf("with %s it is the same order", name)
+		}
+	}
+	if with(2, "bigint").Order() != was {
+		t.Error("a column outside the key has changed the order")
+	}
+}

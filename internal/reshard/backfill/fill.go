@@ -43,6 +43,8 @@ var session = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'ST
 type done struct {
 	After move.Place `json:"after,omitempty"`
 	All   bool       `json:"all,omitempty"`
+	// Order is that of move.Table, in which After is meant.
+	Order uint64 `json:"order,omitempty"`
 	// Walks have gone through all rows, and were not the last.
 	Walks int `json:"walks,omitempty"`
 }
@@ -168,6 +170,9 @@ func (f *filler) run(ctx context.Context, p *servers.Primary) (err error) {
 		return err
 	}
 	f.added = at.After != nil // nobody knows what an earlier attempt has added
+	if at.Order != f.own.Order() {
+		at.After = nil
+	}
 	for !at.All {
 		if at.Walks == walks {
 			return refused("%d times there were rows of table %s without lookup rows: a statement changes their primary keys all the time, or a gateway that does not reach etcd writes without knowing the vindex. Stop it, and begin anew", walks, f.owner)
@@ -237,6 +242,7 @@ func (f *filler) open(ctx context.Context, p *servers.Primary) (err error) {
 }
 
 func (f *filler) note(ctx context.Context, shard string, at done) error {
+	at.Order = f.own.Order()
 	text, err := json.Marshal(at)
 	if err != nil {
 		return err

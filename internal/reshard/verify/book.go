@@ -10,7 +10,6 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -27,7 +26,7 @@ const (
 	// FactRounds is how often all has been compared, of a comparison that goes on.
 	FactRounds = "rounds"
 
-	// These are only for who goes on: the part of the work that is under way, the last row of it that was dealt with, the first of the wrong rows, and
+	// These are only for who goes on: the part of the work that is under way, its bookmark, the first of the wrong rows, and
 	// what was not compared.
 	factAt, factAfter, factNamed, factReasons = "at", "after", "named", "reasons"
 	// Who reigned when the shard under way was begun, and what was known before it.
@@ -41,13 +40,21 @@ const separator = "\t"
 
 func (f finding) String() string { return f.table + separator + clip(f.row) + separator + f.tablet }
 
+// memory is what a book needs of run.Work.
+type memory interface {
+	Facts() workflow.Facts
+	Set(name string, v *workflowv1.Value) error
+	Save(ctx context.Context) error
+	Explain(e *workflowv1.Evidence)
+}
+
 // book is what is known so far, as the workflow remembers it.
 type book struct {
-	work            *run.Work
+	work            memory
 	at              string
 	primary         string
 	before          counts
-	after           move.Place
+	mark            bookmark
 	rows            int64
 	wrong, restless int64
 	// named are findings as text.
@@ -55,11 +62,25 @@ type book struct {
 	saved          time.Time
 }
 
-// counts are what was known before a shard: rows, wrong and restless ones, and how many findings and reasons there were.
+// bookmark is how far the part under way is.
+type bookmark struct {
+	// After is the last row that was dealt with, in the Order of move.Table.
+	After move.Place `json:"after,omitempty"`
+	Order uint64     `json:"order"`
+	// Before was known when the part was begun.
+	Before counts `json:"before"`
+}
+
+// counts are what was known before a shard or a part: rows, wrong and restless ones, and how many findings and reasons there were.
 type counts [5]int64
 
 func (b *book) counts() counts {
 	return counts{b.rows, b.wrong, b.restless, int64(len(b.named)), int64(len(b.skipped))}
+}
+
+// forget takes back what has become known since.
+func (b *book) forget(was counts) {
+	b.rows, b.wrong, b.restless, b.named, b.skipped = was[0], was[1], was[2], b.named[:was[3]], b.skipped[:was[4]]
 }
 
 // reign begins a shard, or goes on with it. If another reigns by now all of it is done again: who was the primary until then has not been compared with anybody.
@@ -69,9 +90,8 @@ func (b *book) reign(shard, alias string) {
 	case b.primary == key:
 		return
 	case strings.HasPrefix(b.primary, shard+" "):
-		was := b.before
-		b.rows, b.wrong, b.restless, b.named, b.skipped = was[0], was[1], was[2], b.named[:was[3]], b.skipped[:was[4]]
-		b.at, b.after = shard, nil
+		b.forget(b.before)
+		b.at, b.mark = shard, bookmark{}
 	case b.passed(shard):
 		return // it is done
 	}
@@ -79,7 +99,7 @@ func (b *book) reign(shard, alias string) {
 }
 
 // open reads what earlier attempts have left.
-func open(w *run.Work) *book {
+func open(w memory) *book {
 	f := w.Facts()
 	b := &book{work: w, saved: time.Now()}
 	b.at, _ = f.Text(factAt)
@@ -87,8 +107,8 @@ func open(w *run.Work) *book {
 	if before, ok := f.Data(factBefore); ok {
 		_ = json.Unmarshal(before, &b.before) // this package has written it
 	}
-	if after, ok := f.Texts(factAfter); ok && len(after) > 0 {
-		b.after = after
+	if mark, ok := f.Data(factAfter); ok && json.Unmarshal(mark, &b.mark) != nil {
+		b.mark = bookmark{} // the part is done again
 	}
 	b.rows, _ = f.Number(FactRows)
 	b.wrong, _ = f.Number(FactWrong)
@@ -98,15 +118,17 @@ func open(w *run.Work) *book {
 	return b
 }
 
-// begin says whether a part of the work is still to be done, and behind which row. Parts come in the order of their names.
-func (b *book) begin(part string) (after move.Place, todo bool) {
+// begin says whether a part of the work is still to be done, and behind which row. Parts come in the order of their names. One whose table has got another order is done again.
+func (b *book) begin(part string, order uint64) (after move.Place, todo bool) {
 	switch {
 	case b.passed(part):
 		return nil, false
-	case part == b.at:
-		return b.after, true
+	case part == b.at && order == b.mark.Order:
+		return b.mark.After, true
+	case part == b.at && b.mark.After != nil:
+		b.forget(b.mark.Before)
 	}
-	b.at, b.after = part, nil
+	b.at, b.mark = part, bookmark{Order: order, Before: b.counts()}
 	return nil, true
 }
 
@@ -115,7 +137,7 @@ func (b *book) passed(part string) bool { return part < b.at }
 
 // note writes down what has come of some rows, the last of which is at after.
 func (b *book) note(ctx context.Context, after move.Place, rows, restless uint64, wrong []finding) error {
-	if b.after = after; after == nil { // the part is done
+	if b.mark.After = after; after == nil { // the part is done
 		b.at += "\x00"
 	}
 	b.rows, b.restless = b.rows+int64(rows), b.restless+int64(restless)
@@ -150,9 +172,13 @@ func (b *book) set() error {
 	if err != nil {
 		return err
 	}
+	mark, err := json.Marshal(b.mark) // a key's bytes need not be UTF-8, as those of a text must
+	if err != nil {
+		return err
+	}
 	for name, v := range map[string]*workflowv1.Value{
 		factPrimary: workflow.Text(b.primary), factBefore: workflow.Data(before), FactSkipped: workflow.Number(int64(len(b.skipped))),
-		factAt: workflow.Text(b.at), factAfter: workflow.Texts(b.after), FactRows: workflow.Number(b.rows), FactWrong: workflow.Number(b.wrong),
+		factAt: workflow.Text(b.at), factAfter: workflow.Data(mark), FactRows: workflow.Number(b.rows), FactWrong: workflow.Number(b.wrong),
 		FactRestless: workflow.Number(b.restless), factNamed: workflow.Texts(b.named), factReasons: workflow.Texts(b.skipped),
 	} {
 		if err := b.work.Set(name, v); err != nil {

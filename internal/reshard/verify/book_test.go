@@ -1,10 +1,14 @@
 package verify
 
 import (
+	"context"
+	"errors"
 	"slices"
 	"testing"
 
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 // TestBegin: who goes on does no part again that was done, and the one that was under way from its last row on.
@@ -13,7 +17,7 @@ func TestBegin(t *testing.T) {
 	if !slices.IsSorted(parts) {
 		t.Fatal("the parts must come in order")
 	}
-	b := &book{at: parts[1], after: move.Place{"7"}}
+	b := &book{at: parts[1], mark: bookmark{After: move.Place{"7"}, Order: 1}}
 	if !b.passed("shop/-80 zone1-100 \xff") || b.passed("shop/-80 zone1-101 \xff") {
 		t.Error("a tablet counts as done before its last table")
 	}
@@ -21,13 +25,46 @@ func TestBegin(t *testing.T) {
 		todo  bool
 		after string
 	}{{false, ""}, {true, "7"}, {true, ""}, {true, ""}} {
-		after, todo := b.begin(parts[i])
+		after, todo := b.begin(parts[i], 1)
 		if todo != want.todo || after.String() != want.after {
 			t.Errorf("%s: to do %v behind %q, want %+v", parts[i], todo, after, want)
 		}
 	}
-	if _, todo := b.begin(parts[1]); todo {
+	if _, todo := b.begin(parts[1], 1); todo {
 		t.Error("a part was done, and is to be done again")
+	}
+}
+
+// kept stands for a workflow's record.
+type kept workflow.Facts
+
+func (k kept) Facts() workflow.Facts                      { return workflow.Facts(k) }
+func (k kept) Set(name string, v *workflowv1.Value) error { k[name] = v; return nil }
+func (kept) Save(context.Context) error                   { return nil }
+func (kept) Explain(*workflowv1.Evidence)                 {}
+
+// TestBookmark: the next attempt goes on behind the very same bytes, or from the beginning if they do not mean the same any more.
+func TestBookmark(t *testing.T) {
+	const part = "shop/-80 zone1-102 b"
+	record, at := kept{}, move.Place{"_latin1'M\xfcller'", "7"}
+	b := open(record)
+	b.rows, b.wrong, b.named = 5, 1, []string{"in an earlier part"}
+	b.begin(part, 1)
+	if err := errors.Join(b.note(t.Context(), at, 100, 0, []finding{{}}), b.save(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	b = open(record)
+	if after, _ := b.begin(part, 1); !slices.Equal(after, at) || b.counts() != (counts{105, 2, 0, 2}) {
+		t.Errorf("it goes on behind %q with %v", after, b.counts())
+	}
+	b = open(record)
+	if after, todo := b.begin(part, 2); !todo || after != nil || b.counts() != (counts{5, 1, 0, 1}) {
+		t.Errorf("with another key it goes on behind %q with %v", after, b.counts())
+	}
+	record[factAfter] = workflow.Texts(at)
+	b = open(record)
+	if after, todo := b.begin(part, 1); !todo || after != nil || b.wrong != 2 {
+		t.Errorf("after an older program it goes on behind %q with %v", after, b.counts())
 	}
 }
 
@@ -35,18 +72,18 @@ func TestBegin(t *testing.T) {
 func TestReign(t *testing.T) {
 	b := &book{rows: 5, wrong: 1, named: []string{"before"}}
 	b.reign("shop/-80", "zone1-101")
-	b.begin("shop/-80 zone1-102 a")
+	b.begin("shop/-80 zone1-102 a", 1)
 	b.rows, b.wrong, b.named = 50, 3, append(b.named, "x", "y")
 	b.reign("shop/-80", "zone1-101")
 	if b.rows != 50 || !b.passed("shop/-80 zone1-101 a") {
 		t.Errorf("the same primary, and it is at %q with %d rows", b.at, b.rows)
 	}
 	b.reign("shop/-80", "zone1-102")
-	if _, todo := b.begin("shop/-80 zone1-101 a"); !todo || b.rows != 5 || b.wrong != 1 || len(b.named) != 1 {
+	if _, todo := b.begin("shop/-80 zone1-101 a", 1); !todo || b.rows != 5 || b.wrong != 1 || len(b.named) != 1 {
 		t.Errorf("after a change of primary: %+v", b)
 	}
 	b.reign("shop/80-", "zone1-201")
-	b.begin("shop/80- zone1-201 a")
+	b.begin("shop/80- zone1-201 a", 1)
 	at := b.at
 	if b.reign("shop/-80", "zone1-103"); b.at != at {
 		t.Errorf("a shard that was done is done again")

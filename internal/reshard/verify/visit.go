@@ -103,7 +103,7 @@ func (v *visit) replica(ctx context.Context, t *topov1.Tablet) error {
 	defer conn.Close()
 	pair := diff.Pair{Source: []diff.Session{v.primary}, Copy: []diff.Session{conn}, Settle: func(ctx context.Context) error { return v.settle(ctx, conn) }}
 	for _, table := range v.tables {
-		after, todo := v.book.begin(scope + " " + table.Name)
+		after, todo := v.book.begin(scope+" "+table.Name, table.Order())
 		if !todo {
 			continue
 		}
@@ -160,7 +160,7 @@ func (v *visit) placed(ctx context.Context, alias string) error {
 	}
 	scope := v.path() + " " + alias
 	for _, t := range v.tables {
-		after, todo := v.book.begin(scope + " " + t.Name)
+		after, todo := v.book.begin(scope+" "+t.Name, t.Order())
 		if !todo {
 			continue
 		}
