@@ -49,6 +49,26 @@ func TestImportOlder(t *testing.T) {
 	}
 }
 
+// TestImportHashed: a target is refused if the release that it says it is would replace rows wrongly, although the source's would not.
+func TestImportHashed(t *testing.T) {
+	t.Parallel()
+	old := servers.Start(t, servers.MariaDB).Addr
+	execOn(t, oldDB(t, old, ""), "CREATE DATABASE legacy", "CREATE TABLE legacy.page (id INT PRIMARY KEY, url TEXT UNIQUE)")
+	const config = "{flavor: mariadb, server_options: [version = 10.11.7-MariaDB], keyspaces: [{name: shop, shards: ['-'], replicas: 0, durability: none}]}"
+	b := &bed{t: t, Cluster: cluster.Start(t, cluster.Options{Config: config})}
+	b.Pelorus("keyspace", "create", "legacy", "--shards=-", "--durability=none")
+	b.adopt(old, "legacy", "zone1-9001")
+	b.WaitFor("the source to reign", func() error { _, err := b.Try("shard", "init", "legacy/-"); return err })
+	out, err := b.Try("movetables", "create", "shop.import", "--source=legacy", "--all-tables", "--wait")
+	if err == nil || !strings.Contains(out+err.Error(), "key url of table page") {
+		t.Fatalf("it was not refused for its key: %s (%v)", out, err)
+	}
+	b.db = b.DB("shop")
+	if n := b.count("SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE()"); n != 0 {
+		t.Errorf("%d tables are left on the target", n)
+	}
+}
+
 // bringIn makes a database on the server at an address, with some more tables, and moves it to a cluster of a family, and back, and there again. Each
 // switch compares all rows.
 func bringIn(t *testing.T, old, family string, more []trap) {
