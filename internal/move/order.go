@@ -23,13 +23,12 @@ func (t *Table) Seekable() bool {
 // Descending has a bit for each column of the key that descends in the table's order, by its place in the key. Which rows are behind a place depends on it.
 func (t *Table) Descending() uint64 { return t.descending }
 
-// Order is a digest of what a place means: of the key's columns, their types, character sets and directions; collations are not known here. Who keeps a place while the table may be altered
-// keeps this with it.
-func (t *Table) Order() uint64 {
+// KeyDigest is a digest of what a place means: of the key's columns, their types, collations and directions. Who keeps a place while the table may be altered keeps this with it.
+func (t *Table) KeyDigest() uint64 {
 	sum := fnv.New64a()
 	for part, at := range t.key {
 		c := &t.Columns[at]
-		fmt.Fprintf(sum, "%q %q %q %t,", c.Name, c.Type, c.Charset, t.descends(part))
+		fmt.Fprintf(sum, "%q %q %q %t,", c.Name, c.Type, c.Collation, t.descends(part))
 	}
 	return sum.Sum64()
 }

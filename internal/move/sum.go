@@ -91,6 +91,9 @@ func (t *Table) hash() string {
 			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
 		}
 		values = append(values, c.comparable(alike))
+		if c.members() > 0 && strings.Contains(c.Type, "''") { // a member without a name looks like none
+			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
+		}
 	}
 	// Strings may have the separator in them. The length of one of them follows from those of the others.
 	values = append(values, lengths[min(1, len(lengths)):]...)

@@ -26,9 +26,9 @@ func Session() []string {
 type Column struct {
 	Name string // COLUMN_NAME
 	Type string // COLUMN_TYPE, such as "int unsigned"
-	// Charset is CHARACTER_SET_NAME, "" if that is NULL.
-	Charset  string
-	Nullable bool
+	// Charset is CHARACTER_SET_NAME and Collation COLLATION_NAME, "" if that is NULL.
+	Charset, Collation string
+	Nullable           bool
 	// Generated columns are computed by each server for itself.
 	Generated bool
 	// kind, zeros and taken, which is what vindexes take its values for, are known once the column is one of a table.
@@ -111,6 +111,14 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 	t.others = t.uniquesOf(indexes)
 	t.canEdit, t.mustEdit = t.editable()
 	return t, nil
+}
+
+// Like says that another table has the same columns and key, but for collations, of which each family and release has its own.
+func (t *Table) Like(other *Table) bool {
+	return slices.Equal(t.key, other.key) && slices.EqualFunc(t.Columns, other.Columns, func(a, b Column) bool {
+		a.Collation = b.Collation
+		return a == b
+	})
 }
 
 // column is the place of a column, -1 if there is none of that name.

@@ -136,17 +136,23 @@ func TestOrderOfPlaces(t *testing.T) {
 		}
 		return out
 	}
-	was, descending := table(t, key).Order(), index("PRIMARY", "id", "size")
+	was, descending := table(t, key).KeyDigest(), index("PRIMARY", "id", "size")
 	descending.Parts[1].Descending = true
 	for name, now := range map[string]*move.Table{
 		"no key": table(t), "a shorter key": table(t, index("PRIMARY", "id")), "columns swapped": table(t, index("PRIMARY", "size", "id")),
 		"another direction": table(t, descending), "members swapped": with(3, "enum('m','s')"),
 	} {
-		if now.Order() == was {
+		if now.KeyDigest() == was {
 			t.Errorf("with %s it is the same order", name)
 		}
 	}
-	if with(2, "bigint").Order() != was {
+	if with(2, "bigint").KeyDigest() != was {
 		t.Error("a column outside the key has changed the order")
+	}
+}
+
+func TestLegible(t *testing.T) {
+	if got := (move.Place{"_latin1'\xe9\t'", "'é'"}).Legible(); got != `_latin1'\xE9\x09', 'é'` {
+		t.Errorf("it reads %q", got)
 	}
 }

@@ -2,9 +2,12 @@ package move
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -13,8 +16,23 @@ import (
 // Place is a row's place in the order of its table: the literals of its key columns. Nil is before the first row, or after the last.
 type Place []string
 
-// String is the place as people read it.
+// String is the place's literals, byte for byte.
 func (p Place) String() string { return strings.Join(p, ", ") }
+
+// Legible is the place as people read it: control characters and bytes that are no UTF-8 are written like \xE9.
+func (p Place) Legible() string {
+	var out []byte
+	for rest := p.String(); rest != ""; {
+		char, n := utf8.DecodeRuneInString(rest)
+		if n == 1 && (char == utf8.RuneError || unicode.IsControl(char)) {
+			out = fmt.Appendf(out, `\x%02X`, rest[0])
+		} else {
+			out = append(out, rest[:n]...)
+		}
+		rest = rest[n:]
+	}
+	return string(out)
+}
 
 // id is the place as one string.
 func (p Place) id() string {

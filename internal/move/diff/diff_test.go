@@ -135,6 +135,8 @@ var columns = []column{
 	{def: "LONGBLOB", values: []string{"x'00'", "''", "REPEAT('x', 3000000)"}},
 	{def: "ENUM('s','m','ä') CHARACTER SET latin1", values: []string{"'s'", "'ä'", "''"}},
 	{def: "SET('a','b','c')", values: []string{"'a'", "'a,c'", "''"}},
+	{def: "ENUM('','x')", values: []string{"0", "1", "2"}},
+	{def: "SET('','x')", values: []string{"0", "1", "2", "3"}},
 	{def: "JSON", values: []string{`'{"a": 1}'`, `'{"a": "1"}'`, `'[]'`, `'null'`}},
 	{def: "GEOMETRY", values: []string{"ST_GeomFromText('POINT(1 2)')", "ST_GeomFromText('POINT(1 3)')", "ST_GeomFromText('POINT(1 2)', 4326)"}},
 	{def: "UUID", family: servers.MariaDB, values: []string{"'123e4567-e89b-12d3-a456-426655440000'", "'123e4567-e89b-12d3-a456-426655440001'"}},

@@ -63,12 +63,13 @@ func Tables(ctx context.Context, s Session, database string, only []string) ([]*
 
 // readColumns reads the columns of tables by their names.
 func readColumns(ctx context.Context, s Session, in string) (map[string][]move.Column, error) {
-	_, rows, err := s.QueryAll(ctx, "SELECT table_name, column_name, column_type, character_set_name, is_nullable, generation_expression"+
+	_, rows, err := s.QueryAll(ctx, "SELECT table_name, column_name, column_type, character_set_name, is_nullable, generation_expression, collation_name"+
 		" FROM information_schema.columns"+in+" ORDER BY table_name, ordinal_position")
 	out := map[string][]move.Column{}
 	for _, r := range rows {
 		out[r[0].String()] = append(out[r[0].String()], move.Column{
 			Name: r[1].String(), Type: plainType(r[2].String()), Charset: charset(r[3].String()), Nullable: r[4].String() == "YES", Generated: r[5].String() != "",
+			Collation: r[6].String(),
 		})
 	}
 	return out, err

@@ -43,7 +43,7 @@ var session = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'ST
 type done struct {
 	After move.Place `json:"after,omitempty"`
 	All   bool       `json:"all,omitempty"`
-	// Order is that of move.Table, in which After is meant.
+	// Order is the KeyDigest of the table for which After is meant.
 	Order uint64 `json:"order,omitempty"`
 	// Walks have gone through all rows, and were not the last.
 	Walks int `json:"walks,omitempty"`
@@ -170,7 +170,7 @@ func (f *filler) run(ctx context.Context, p *servers.Primary) (err error) {
 		return err
 	}
 	f.added = at.After != nil // nobody knows what an earlier attempt has added
-	if at.Order != f.own.Order() {
+	if at.Order != f.own.KeyDigest() {
 		at.After = nil
 	}
 	for !at.All {
@@ -242,7 +242,7 @@ func (f *filler) open(ctx context.Context, p *servers.Primary) (err error) {
 }
 
 func (f *filler) note(ctx context.Context, shard string, at done) error {
-	at.Order = f.own.Order()
+	at.Order = f.own.KeyDigest()
 	text, err := json.Marshal(at)
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package moves
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -24,9 +25,9 @@ import (
 const (
 	// FactRows is how many rows were compared, FactWrong how many of them differ, FactRestless how many changed too fast.
 	FactRows, FactWrong, FactRestless = "rows", "wrong_rows", "restless_rows"
-	// factCompared are the tables that an earlier attempt has done, factComparedBy is the number of the operation to which it belongs. Another operation's are old: rows
-	// have changed since, and perhaps their direction.
-	factCompared, factComparedBy = "compared", "compared_by"
+	// factCheckpoint is a checkpoint. The facts above count the table under way too, which the next attempt begins again. Older programs keep a list under this name, so neither goes on from
+	// before an attempt of the other.
+	factCheckpoint = "compared"
 	// factEqual is the direction in which all rows were found equal. From there on the targets know themselves which may not be.
 	factEqual = "equal_in_leg"
 )
@@ -65,16 +66,39 @@ func sessions(conns ...*client.Conn) []diff.Session {
 	return out
 }
 
+// outcome is what has come of some rows.
+type outcome struct {
+	Rows     int64     `json:"rows"`
+	Wrong    int64     `json:"wrong"`
+	Restless int64     `json:"restless"`
+	Found    []finding `json:"found,omitempty"`
+}
+
+// checkpoint is what the next attempt goes on from: the tables that were compared to their ends, and what has come of them. That of another operation is old: rows have changed since, and
+// perhaps their direction.
+type checkpoint struct {
+	Operation int64    `json:"operation"`
+	Tables    []string `json:"tables"`
+	outcome
+}
+
+// finding names a row that differs.
+type finding struct {
+	Table string `json:"table"`
+	Row   string `json:"row"`
+}
+
 // comparison is what is known so far.
 type comparison struct {
-	work                  *run.Work
-	operation             int64
-	heal                  bool
-	differ, unsure        []diff.Difference
-	rows, wrong, restless int64
-	done                  []string
-	found                 []*workflowv1.Observation
-	saved                 time.Time
+	work           *run.Work
+	operation      int64
+	heal           bool
+	differ, unsure []diff.Difference
+	saved          time.Time
+	outcome
+	// done are the tables that were compared to their ends, and final is the outcome of these alone.
+	done  []string
+	final outcome
 }
 
 // verify compares all tables. Rows that differ refuse a switch.
@@ -121,38 +145,37 @@ func (j *Job) verify(ctx context.Context, w *run.Work, heal bool) error {
 		if slices.Contains(c.done, t.Name) {
 			continue
 		}
-		before := *c
 		err := c.table(ctx, s, t)
 		for round := 0; round < rounds && err == nil && heal; round++ {
 			differ := c.healable(round)
 			if len(differ) == 0 {
 				break
 			}
-			c.rows, c.wrong, c.restless, c.found, c.differ, c.unsure = before.rows, before.wrong, before.restless, before.found, nil, nil
+			c.outcome, c.differ, c.unsure = c.final, nil, nil
 			if err = s.Heal(ctx, t, s.Movement.GetTables()[tableOf(s.Movement, t)], differ); err == nil {
 				err = c.table(ctx, s, t)
 			}
 		}
 		if c.differ, c.unsure = nil, nil; err != nil {
-			c.rows, c.wrong, c.restless = before.rows, before.wrong, before.restless
+			c.outcome = c.final
 			return errors.Join(err, c.set())
 		}
-		c.done = append(c.done, t.Name)
+		c.done, c.final = append(c.done, t.Name), c.outcome
 	}
 	if err := c.set(); err != nil {
 		return err
 	}
 	w.Explain(c.result(j.ID))
-	if c.wrong > 0 {
+	if c.Wrong > 0 {
 		if run.Hopeless(early) { // rows that had not come yet are no news
 			return early
 		}
-		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows differ: `pelorus workflow show %s` names the first of them", c.wrong, c.rows, j.ID)))
+		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows differ: `pelorus workflow show %s` names the first of them", c.Wrong, c.Rows, j.ID)))
 	}
-	if c.restless > 0 && asked {
-		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal: verify again, when less is written if need be", c.restless, c.rows)))
+	if c.Restless > 0 && asked {
+		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal: verify again, when less is written if need be", c.Restless, c.Rows)))
 	}
-	if c.restless > 0 { // they were copied again, as far as they can be named; but doubts about them must stay
+	if c.Restless > 0 { // they were copied again, as far as they can be named; but doubts about them must stay
 		return nil
 	}
 	if err := s.ForgetDoubts(ctx); err != nil {
@@ -175,13 +198,12 @@ func (c *comparison) healable(round int) []diff.Difference {
 
 // resume goes on where an earlier attempt of the same operation was; false if there was none that got so far.
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
-	if by, known := facts.Number(factComparedBy); !known || by != c.operation || attempt == 1 {
+	var was checkpoint
+	data, _ := facts.Data(factCheckpoint)
+	if json.Unmarshal(data, &was) != nil || was.Operation != c.operation || attempt == 1 {
 		return false
 	}
-	c.rows, _ = facts.Number(FactRows)
-	c.wrong, _ = facts.Number(FactWrong)
-	c.restless, _ = facts.Number(FactRestless)
-	c.done, _ = facts.Texts(factCompared)
+	c.done, c.outcome, c.final = was.Tables, was.outcome, was.outcome
 	return true
 }
 
@@ -233,10 +255,10 @@ func (c *comparison) note(ctx context.Context, t *move.Table, p diff.Progress) e
 		c.differ = append(c.differ, p.Differences...)
 	}
 	c.unsure = append(c.unsure, p.Unsure[:min(len(p.Unsure), mostHealed-len(c.unsure))]...)
-	c.rows, c.restless, c.wrong = c.rows+int64(p.Rows), c.restless+int64(p.Restless), c.wrong+int64(len(p.Differences))
+	c.Rows, c.Restless, c.Wrong = c.Rows+int64(p.Rows), c.Restless+int64(p.Restless), c.Wrong+int64(len(p.Differences))
 	for _, d := range p.Differences {
-		if len(c.found) < named {
-			c.found = append(c.found, &workflowv1.Observation{Fact: proto.String("table " + t.Name), Value: proto.String(fmt.Sprintf("(%.200s) is %s on the target shards", d.Row, d.What))})
+		if len(c.Found) < named {
+			c.Found = append(c.Found, finding{t.Name, fmt.Sprintf("(%.200s) is %s on the target shards", d.Row.Legible(), d.What)})
 		}
 	}
 	if time.Since(c.saved) < saveEvery {
@@ -246,25 +268,37 @@ func (c *comparison) note(ctx context.Context, t *move.Table, p diff.Progress) e
 	return errors.Join(c.set(), c.work.Save(ctx))
 }
 
+func (c *comparison) checkpoint() (*workflowv1.Value, error) {
+	data, err := json.Marshal(checkpoint{c.operation, c.done, c.final})
+	return workflow.Data(data), err
+}
+
 func (c *comparison) set() error {
-	return errors.Join(c.work.Set(FactRows, workflow.Number(c.rows)), c.work.Set(FactWrong, workflow.Number(c.wrong)), c.work.Set(FactRestless, workflow.Number(c.restless)),
-		c.work.Set(factCompared, workflow.Texts(c.done)), c.work.Set(factComparedBy, workflow.Number(c.operation)))
+	at, err := c.checkpoint()
+	if err != nil {
+		return err
+	}
+	return errors.Join(c.work.Set(FactRows, workflow.Number(c.Rows)), c.work.Set(FactWrong, workflow.Number(c.Wrong)), c.work.Set(FactRestless, workflow.Number(c.Restless)),
+		c.work.Set(factCheckpoint, at))
 }
 
 // result says for people what came of it.
 func (c *comparison) result(id string) *workflowv1.Evidence {
-	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &id, Observations: c.found}
-	words := fmt.Sprintf("%d rows were compared, and both sides have the same", c.rows)
-	if c.restless > 0 {
+	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &id}
+	for _, f := range c.Found {
+		e.Observations = append(e.Observations, &workflowv1.Observation{Fact: proto.String("table " + f.Table), Value: &f.Row})
+	}
+	words := fmt.Sprintf("%d rows were compared, and both sides have the same", c.Rows)
+	if c.Restless > 0 {
 		e.Problem = proto.String("not_all_compared")
-		words = fmt.Sprintf("%d rows were looked at, and no difference was found", c.rows)
+		words = fmt.Sprintf("%d rows were looked at, and no difference was found", c.Rows)
 	}
-	if c.wrong > 0 {
+	if c.Wrong > 0 {
 		e.Problem = proto.String("rows_differ")
-		words = fmt.Sprintf("%d rows were compared, and %d differ", c.rows, c.wrong)
+		words = fmt.Sprintf("%d rows were compared, and %d differ", c.Rows, c.Wrong)
 	}
-	if c.restless > 0 {
-		words += fmt.Sprintf("; %d changed too fast to be compared", c.restless)
+	if c.Restless > 0 {
+		words += fmt.Sprintf("; %d changed too fast to be compared", c.Restless)
 	}
 	e.Decision = &words
 	return e

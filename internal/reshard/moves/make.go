@@ -338,7 +338,7 @@ func mayTake(ctx context.Context, conn *client.Conn, where string, there, want *
 	if err := movable.Followable(ctx, conn, there.Database, []string{there.Name}); err != nil {
 		return fmt.Errorf("%s has table %s already: %w", where, want.Name, err)
 	}
-	if !slices.Equal(there.Columns, want.Columns) || !slices.Equal(there.Key(), want.Key()) {
+	if !there.Like(want) {
 		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has another table %s than the sources: drop it there", where, want.Name)))
 	}
 	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+there.String()+" LIMIT 1")

@@ -51,7 +51,7 @@ func (s *Sides) Heal(ctx context.Context, t *move.Table, how *reshardv1.MovedTab
 	}
 	for _, d := range found {
 		if err := s.healRow(ctx, from, t, into, place, ranges, d.Row); err != nil {
-			return fmt.Errorf("copy the row (%s) of %s again: %w", d.Row, t, err)
+			return fmt.Errorf("copy the row (%s) of %s again: %w", d.Row.Legible(), t, err)
 		}
 	}
 	return nil

@@ -3,7 +3,9 @@ package verify
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -32,6 +34,9 @@ const (
 	// Who reigned when the shard under way was begun, and what was known before it.
 	factPrimary, factBefore = "primary", "before"
 )
+
+// errOtherTables says that a table may have got a name that had been passed already.
+var errOtherTables = errors.New("tables were made, renamed or dropped meanwhile, so one with a new name may be left out")
 
 // finding is a row that is not as it should be.
 type finding struct{ table, row, tablet string }
@@ -64,11 +69,13 @@ type book struct {
 
 // bookmark is how far the part under way is.
 type bookmark struct {
-	// After is the last row that was dealt with, in the Order of move.Table.
+	// After is the last row that was dealt with, and Order the KeyDigest of its table.
 	After move.Place `json:"after,omitempty"`
 	Order uint64     `json:"order"`
 	// Before was known when the part was begun.
 	Before counts `json:"before"`
+	// Tables is a digest of the names of the shard's tables; "" if nobody knows them.
+	Tables string `json:"tables"`
 }
 
 // counts are what was known before a shard or a part: rows, wrong and restless ones, and how many findings and reasons there were.
@@ -84,10 +91,15 @@ func (b *book) forget(was counts) {
 }
 
 // reign begins a shard, or goes on with it. If another reigns by now all of it is done again: who was the primary until then has not been compared with anybody.
-func (b *book) reign(shard, alias string) {
+// Other tables are no reason for that, or it would never end where some come and go all the time.
+func (b *book) reign(shard, alias, tables string) {
 	key := shard + " " + alias
 	switch {
-	case b.primary == key:
+	case b.primary == key && b.mark.Tables != "":
+		if b.mark.Tables != tables {
+			b.skip(shard, errOtherTables)
+		}
+		b.mark.Tables = tables
 		return
 	case strings.HasPrefix(b.primary, shard+" "):
 		b.forget(b.before)
@@ -95,20 +107,23 @@ func (b *book) reign(shard, alias string) {
 	case b.passed(shard):
 		return // it is done
 	}
-	b.primary, b.before = key, b.counts()
+	b.primary, b.before, b.mark.Tables = key, b.counts(), tables
 }
 
 // open reads what earlier attempts have left.
 func open(w memory) *book {
 	f := w.Facts()
 	b := &book{work: w, saved: time.Now()}
-	b.at, _ = f.Text(factAt)
+	var begun bool
+	if b.at, begun = f.Text(factAt); !begun { // what was counted is that of the round before
+		return b
+	}
 	b.primary, _ = f.Text(factPrimary)
 	if before, ok := f.Data(factBefore); ok {
 		_ = json.Unmarshal(before, &b.before) // this package has written it
 	}
 	if mark, ok := f.Data(factAfter); ok && json.Unmarshal(mark, &b.mark) != nil {
-		b.mark = bookmark{} // the part is done again
+		b.mark = bookmark{} // the shard is done again
 	}
 	b.rows, _ = f.Number(FactRows)
 	b.wrong, _ = f.Number(FactWrong)
@@ -126,9 +141,11 @@ func (b *book) begin(part string, order uint64) (after move.Place, todo bool) {
 	case part == b.at && order == b.mark.Order:
 		return b.mark.After, true
 	case part == b.at && b.mark.After != nil:
+		reasons := b.skipped // they are not the part's
 		b.forget(b.mark.Before)
+		b.skipped = reasons
 	}
-	b.at, b.mark = part, bookmark{Order: order, Before: b.counts()}
+	b.at, b.mark = part, bookmark{Order: order, Before: b.counts(), Tables: b.mark.Tables}
 	return nil, true
 }
 
@@ -154,7 +171,7 @@ func (b *book) note(ctx context.Context, after move.Place, rows, restless uint64
 // skip writes down what can't be compared.
 func (b *book) skip(what string, why error) {
 	line := fmt.Sprintf("%s: %v", what, why)
-	if len(b.skipped) < maxNamed {
+	if len(b.skipped) < maxNamed && !slices.Contains(b.skipped, clip(line)) {
 		b.skipped = append(b.skipped, clip(line))
 	}
 }

@@ -43,49 +43,58 @@ func (k kept) Set(name string, v *workflowv1.Value) error { k[name] = v; return 
 func (kept) Save(context.Context) error                   { return nil }
 func (kept) Explain(*workflowv1.Evidence)                 {}
 
-// TestBookmark: the next attempt goes on behind the very same bytes, or from the beginning if they do not mean the same any more.
+// TestBookmark: the next attempt goes on behind the very same bytes, or does again what it can't be sure of, and counts no row twice.
 func TestBookmark(t *testing.T) {
-	const part = "shop/-80 zone1-102 b"
-	record, at := kept{}, move.Place{"_latin1'M\xfcller'", "7"}
-	b := open(record)
-	b.rows, b.wrong, b.named = 5, 1, []string{"in an earlier part"}
-	b.begin(part, 1)
-	if err := errors.Join(b.note(t.Context(), at, 100, 0, []finding{{}}), b.save(t.Context())); err != nil {
-		t.Fatal(err)
-	}
-	b = open(record)
-	if after, _ := b.begin(part, 1); !slices.Equal(after, at) || b.counts() != (counts{105, 2, 0, 2}) {
-		t.Errorf("it goes on behind %q with %v", after, b.counts())
-	}
-	b = open(record)
-	if after, todo := b.begin(part, 2); !todo || after != nil || b.counts() != (counts{5, 1, 0, 1}) {
-		t.Errorf("with another key it goes on behind %q with %v", after, b.counts())
-	}
-	record[factAfter] = workflow.Texts(at)
-	b = open(record)
-	if after, todo := b.begin(part, 1); !todo || after != nil || b.wrong != 2 {
-		t.Errorf("after an older program it goes on behind %q with %v", after, b.counts())
+	const shard, primary, part = "shop/-80", "zone1-101", "shop/-80 zone1-102 b"
+	at := move.Place{"_latin1'M\xfcller'", "7"}
+	for name, c := range map[string]struct {
+		then   func(*book) error
+		tables string
+		order  uint64
+		after  move.Place
+		want   counts
+	}{
+		"all as it was":    {nil, "a b", 1, at, counts{105, 2, 0, 2, 0}},
+		"another key":      {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
+		"other tables":     {nil, "b c", 1, at, counts{105, 2, 0, 2, 1}},
+		"both":             {nil, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
+		"an older program": {func(b *book) error { return b.work.Set(factAfter, workflow.Texts(at)) }, "a b", 1, nil, counts{}},
+		"the next round":   {func(b *book) error { return b.close("shop") }, "a b", 1, nil, counts{}},
+	} {
+		b := open(kept{})
+		b.reign(shard, primary, "a b")
+		b.rows, b.wrong, b.named = 5, 1, []string{"in an earlier part"}
+		b.begin(part, 1)
+		err := errors.Join(b.note(t.Context(), at, 100, 0, []finding{{}}), b.save(t.Context()))
+		if c.then != nil {
+			err = errors.Join(err, c.then(b))
+		}
+		b = open(b.work)
+		b.reign(shard, primary, c.tables)
+		if after, todo := b.begin(part, c.order); err != nil || !todo || !slices.Equal(after, c.after) || b.counts() != c.want {
+			t.Errorf("%s: it goes on behind %q with %v: %v", name, after, b.counts(), err)
+		}
 	}
 }
 
 // TestReign: when another reigns the shard is done again from its beginning, and what was found in it until then does not count.
 func TestReign(t *testing.T) {
 	b := &book{rows: 5, wrong: 1, named: []string{"before"}}
-	b.reign("shop/-80", "zone1-101")
+	b.reign("shop/-80", "zone1-101", "a")
 	b.begin("shop/-80 zone1-102 a", 1)
 	b.rows, b.wrong, b.named = 50, 3, append(b.named, "x", "y")
-	b.reign("shop/-80", "zone1-101")
+	b.reign("shop/-80", "zone1-101", "a")
 	if b.rows != 50 || !b.passed("shop/-80 zone1-101 a") {
 		t.Errorf("the same primary, and it is at %q with %d rows", b.at, b.rows)
 	}
-	b.reign("shop/-80", "zone1-102")
+	b.reign("shop/-80", "zone1-102", "a")
 	if _, todo := b.begin("shop/-80 zone1-101 a", 1); !todo || b.rows != 5 || b.wrong != 1 || len(b.named) != 1 {
 		t.Errorf("after a change of primary: %+v", b)
 	}
-	b.reign("shop/80-", "zone1-201")
+	b.reign("shop/80-", "zone1-201", "a")
 	b.begin("shop/80- zone1-201 a", 1)
 	at := b.at
-	if b.reign("shop/-80", "zone1-103"); b.at != at {
+	if b.reign("shop/-80", "zone1-103", "a"); b.at != at {
 		t.Errorf("a shard that was done is done again")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"slices"
 	"time"
 
@@ -75,7 +76,7 @@ func (v *visit) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v.book.reign(v.path(), v.shard.GetPrimary())
+	v.book.reign(v.path(), v.shard.GetPrimary(), names(v.tables))
 	for _, t := range tablets {
 		if t.GetAlias() == v.shard.GetPrimary() {
 			err = v.placed(ctx, t.GetAlias())
@@ -97,26 +98,28 @@ func (v *visit) replica(ctx context.Context, t *topov1.Tablet) error {
 	}
 	conn, err := servers.Dial(ctx, t, v.Login)
 	if err != nil {
-		v.book.skip(scope, err)
+		if ctx.Err() == nil {
+			v.book.skip(scope, err)
+		}
 		return ctx.Err()
 	}
 	defer conn.Close()
 	pair := diff.Pair{Source: []diff.Session{v.primary}, Copy: []diff.Session{conn}, Settle: func(ctx context.Context) error { return v.settle(ctx, conn) }}
 	for _, table := range v.tables {
-		after, todo := v.book.begin(scope+" "+table.Name, table.Order())
+		after, todo := v.book.begin(scope+" "+table.Name, table.KeyDigest())
 		if !todo {
 			continue
 		}
 		err := pair.Compare(ctx, table, after, func(p diff.Progress) error {
 			var wrong []finding
 			for _, d := range p.Differences {
-				row := "(" + d.Row.String() + ") is " + string(d.What)
+				row := "(" + d.Row.Legible() + ") is " + string(d.What)
 				if d.Row == nil {
 					row = "it is " + string(d.What)
 				}
 				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, row, t.GetAlias()})
 			}
-			return v.book.note(ctx, p.At, p.Rows, p.Restless, wrong)
+			return v.note(ctx, table, p, wrong)
 		})
 		switch {
 		case ctx.Err() != nil:
@@ -160,7 +163,7 @@ func (v *visit) placed(ctx context.Context, alias string) error {
 	}
 	scope := v.path() + " " + alias
 	for _, t := range v.tables {
-		after, todo := v.book.begin(scope+" "+t.Name, t.Order())
+		after, todo := v.book.begin(scope+" "+t.Name, t.KeyDigest())
 		if !todo {
 			continue
 		}
@@ -190,7 +193,7 @@ func (v *visit) walk(ctx context.Context, t *move.Table, p *move.Placement, own 
 				return err
 			}
 			if len(next) > 0 {
-				r.Upto = t.PlaceOf(values(next[0]))
+				r.Upto = t.PlaceOf(client.Raw(next[0]))
 			}
 		}
 		n, wrong, err := diff.Strays(ctx, v.primary, t, p, own, r)
@@ -199,19 +202,35 @@ func (v *visit) walk(ctx context.Context, t *move.Table, p *move.Placement, own 
 		}
 		var found []finding
 		for _, at := range wrong {
-			found = append(found, finding{v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at), alias})
+			found = append(found, finding{v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Legible()), alias})
 		}
-		if err := v.book.note(ctx, r.Upto, n, 0, found); err != nil || r.Upto == nil {
+		if err := v.note(ctx, t, diff.Progress{At: r.Upto, Rows: n}, found); err != nil || r.Upto == nil {
 			return err
 		}
 		after = r.Upto
 	}
 }
 
-func values(row []client.Value) [][]byte {
-	out := make([][]byte, len(row))
-	for i, v := range row {
-		out[i] = v
+// note writes down what has come of some rows. Behind the last ones the table must still have its key: rows that a new order has put before the place of that moment were not seen. The next
+// attempt begins such a table again.
+func (v *visit) note(ctx context.Context, t *move.Table, p diff.Progress, wrong []finding) error {
+	if p.At == nil && v.book.mark.After != nil {
+		now, err := diff.Tables(ctx, v.primary, t.Database, []string{t.Name})
+		if err != nil {
+			return err
+		}
+		if !slices.ContainsFunc(now, func(n *move.Table) bool { return n.Name == t.Name && n.KeyDigest() == t.KeyDigest() }) {
+			return fmt.Errorf("the key of %s was altered while its rows were compared", t)
+		}
 	}
-	return out
+	return v.book.note(ctx, p.At, p.Rows, p.Restless, wrong)
+}
+
+// names is a digest of the names of tables.
+func names(tables []*move.Table) string {
+	sum := fnv.New64a()
+	for _, t := range tables {
+		fmt.Fprintf(sum, "%q", t.Name)
+	}
+	return fmt.Sprint(sum.Sum64())
 }
