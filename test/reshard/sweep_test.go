@@ -24,6 +24,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control/vschemas"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/orch/fleet"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
@@ -292,7 +293,7 @@ func (w *world) look() (string, error) {
 			return "", err
 		}
 		fmt.Fprintf(&out, "; streams from %v\n", streams)
-		closed, err := w.rows(shard, "SELECT event_object_table FROM ("+move.ClosedTables()+") c")
+		closed, err := w.rows(shard, "SELECT event_object_table FROM ("+gate.ListClosed()+") c")
 		if err != nil {
 			return "", err
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/apply"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/move/index"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -117,7 +118,7 @@ func (m *Mover) tidyOnce(ctx context.Context, whole bool) error {
 
 // openTables lets applications write again to tables that nobody wants closed any more.
 func (m *Mover) openTables(ctx context.Context, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx, move.ClosedTables())
+	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
 	if err != nil || len(rows) == 0 {
 		return err
 	}
@@ -192,7 +193,7 @@ func (m *Mover) openTable(ctx context.Context, list []*reshardv1.Movement, datab
 			return false, fmt.Errorf("open table %s: %w", table, err)
 		}
 	}
-	_, rows, err := conn.QueryAll(ctx, move.ClosedTables())
+	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
 	if err != nil {
 		return false, err
 	}

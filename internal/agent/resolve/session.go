@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -77,7 +77,7 @@ func parseHead(row []string, now time.Time) (head, error) {
 func dial(ctx context.Context, network, addr string, login credentials.Login, wait time.Duration) (*client.Conn, error) {
 	c, err := client.Dial(ctx, client.Config{
 		Network: network, Addr: addr, User: login.User, Password: login.Password, ConnectTimeout: localTime,
-		InitSQL: []string{fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())), move.PassGates},
+		InitSQL: []string{fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())), gate.Pass},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", addr, login.User, err)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 
@@ -161,10 +162,10 @@ func Has(ctx context.Context, conn *client.Conn, database, table string) (bool, 
 	return err == nil, err
 }
 
-// Open lets a table be written to again that move.CloseTable has closed. One that is open, or gone, is no error.
+// Open lets a table be written to again that gate.Close has closed. One that is open, or gone, is no error.
 func Open(ctx context.Context, conn *client.Conn, database, table string) error {
 	// Whoever waits for the table's lock makes all others wait who want to use the table.
-	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"}, move.OpenTable(database, table)...) {
+	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"}, gate.Open(database, table)...) {
 		_, err := conn.Exec(ctx, sql)
 		if answer, ok := errors.AsType[*wire.MySQLError](err); ok && (answer.Errno == errNoTable || answer.Errno == errNoDatabase) {
 			continue

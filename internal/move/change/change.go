@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -258,7 +259,7 @@ func (f *Filter) Concerns(database, text string) bool {
 		})
 	}
 	verbs := []string{"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "TABLE"}
-	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) || aboutAccounts.MatchString(text) || move.IsGate(text) {
+	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) || aboutAccounts.MatchString(text) || gate.IsOwn(text) {
 		return false
 	}
 	return (database == f.want.GetDatabase() || move.Mentions(text, f.want.GetDatabase())) &&

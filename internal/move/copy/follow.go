@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/feed"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -199,7 +200,7 @@ var (
 func (c *copier) statement(q feed.Statement) error {
 	q.Text = bare(q.Text)
 	words := strings.Fields(strings.ToUpper(q.Text))
-	if len(words) == 0 || slices.Contains(harmless, words[0]) || move.IsGate(q.Text) || counts(words) || account(words) {
+	if len(words) == 0 || slices.Contains(harmless, words[0]) || gate.IsOwn(q.Text) || counts(words) || account(words) {
 		return nil
 	}
 	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {

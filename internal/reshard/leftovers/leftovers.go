@@ -17,6 +17,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
@@ -231,7 +232,7 @@ func (f *finder) streams(ctx context.Context, p *servers.Primary, conn *client.C
 
 // closed finds tables that take no writes although no other keyspace serves them.
 func (f *finder) closed(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx, move.ClosedTables())
+	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
 	if err != nil || len(rows) == 0 {
 		return err
 	}

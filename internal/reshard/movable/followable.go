@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -100,7 +101,7 @@ func Followable(ctx context.Context, conn *client.Conn, database string, tables 
 		return err
 	}
 	_, rows, err = conn.QueryAll(ctx, "SELECT trigger_name, event_object_table FROM information_schema.triggers WHERE trigger_schema = "+in+among("event_object_table", tables)+
-		" AND trigger_name NOT LIKE "+value.String(move.GatePrefix+"%")+" ORDER BY 1 LIMIT 1")
+		" AND trigger_name NOT LIKE "+value.String(gate.Prefix+"%")+" ORDER BY 1 LIMIT 1")
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
-	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -54,7 +54,7 @@ func (j *job) shut(ctx context.Context, _ int, p *servers.Primary, conn *client.
 	if err != nil {
 		return err
 	}
-	return j.administer(ctx, p, move.ResumeInserts(flavor.Sidecar, redo.Table), move.PauseInserts(flavor.Sidecar, redo.Table, rows[0][0].String()))
+	return j.administer(ctx, p, gate.ResumeInserts(flavor.Sidecar, redo.Table), gate.PauseInserts(flavor.Sidecar, redo.Table, rows[0][0].String()))
 }
 
 // administer runs statements that the account for streams may not.
@@ -72,7 +72,7 @@ func (j *job) administer(ctx context.Context, p *servers.Primary, statements ...
 // admit undoes pause on one side.
 func (j *job) admit(ctx context.Context, w *run.Work, side []*reshardv1.MovementEnd) error {
 	return j.Each(ctx, w, side, "commits across shards", func(ctx context.Context, _ int, p *servers.Primary, _ *client.Conn) error {
-		return j.administer(ctx, p, move.ResumeInserts(flavor.Sidecar, redo.Table))
+		return j.administer(ctx, p, gate.ResumeInserts(flavor.Sidecar, redo.Table))
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/reshard/movable"
 	"github.com/pelorusdb/pelorus/internal/reshard/moves"
@@ -222,7 +223,7 @@ func (j *job) used(ctx context.Context, p *servers.Primary, database string, nam
 	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM information_schema.views" +
 		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM information_schema.routines" +
 		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
-		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM information_schema.triggers WHERE trigger_name NOT LIKE '" + move.GatePrefix + "%'"
+		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM information_schema.triggers WHERE trigger_name NOT LIKE '" + gate.Prefix + "%'"
 	rows, err := j.AskForAll(ctx, p)("SELECT * FROM (" + all + ") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') ORDER BY 1, 2, 3")
 	if err != nil {
 		return err

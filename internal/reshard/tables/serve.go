@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/apply"
 	"github.com/pelorusdb/pelorus/internal/move/feed"
+	"github.com/pelorusdb/pelorus/internal/move/gate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -314,8 +315,8 @@ func close(ctx context.Context, conn *client.Conn, database, name string, truste
 	if err := lock(ctx, conn, database, name); err != nil {
 		return err
 	}
-	open := move.OpenTable(database, name)
-	for i, sql := range move.CloseTable(database, name, trusted...) {
+	open := gate.Open(database, name)
+	for i, sql := range gate.Close(database, name, trusted...) {
 		_, err := conn.Exec(ctx, sql)
 		if answer, ok := errors.AsType[*wire.MySQLError](err); ok && answer.Errno == errTriggerExists {
 			// It is made anew: agents open tables that have been closed for long.
@@ -383,7 +384,7 @@ func (j *job) letIn(ctx context.Context, w *run.Work, m *reshardv1.Movement) err
 
 // open opens those of some tables that are closed. If it is urgent nobody who uses one keeps the others waiting for long.
 func (j *job) open(ctx context.Context, w *run.Work, p *servers.Primary, conn *client.Conn, database string, names []string, urgent bool) error {
-	_, rows, err := conn.QueryAll(ctx, move.ClosedTables())
+	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
 	if err != nil {
 		return err
 	}
