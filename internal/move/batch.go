@@ -166,6 +166,9 @@ const rowBytes = 512
 //
 // The table must be Walkable. What is written to must have been equal to the source before the changes, or a part of it; then no unique key stands in the way.
 type Batch struct {
+	// Mingled says that the target may have rows of other sources between those that are filled in.
+	Mingled bool
+
 	table *Table
 	rows  map[string]*state
 	// order has the rows, as they came until they are written.
@@ -243,7 +246,7 @@ func (b *Batch) Fill(r Row) {
 func (b *Batch) Share(n int) []*Batch {
 	out := make([]*Batch, 0, n)
 	for rows := range slices.Chunk(b.filled, (len(b.filled)+n-1)/n+1) {
-		out = append(out, &Batch{table: b.table, filled: rows})
+		out = append(out, &Batch{Mingled: b.Mingled, table: b.table, filled: rows})
 	}
 	b.filled = nil
 	return out
@@ -251,6 +254,22 @@ func (b *Batch) Share(n int) []*Batch {
 
 // Filled is how many rows were filled in.
 func (b *Batch) Filled() int { return len(b.filled) }
+
+// staggered are the rows that were filled in, in the order in which they are written: if they are Mingled, each second one first. InnoDB splits a full page right behind a row that is the
+// neighbour of the one before, expecting more to follow, and else in the middle. Between another source's rows the first leaves pages nearly empty for good: of two sources, 2.4 times as many
+// pages as they have, against 1.5 this way. Where nobody's rows are between them it costs a few percent.
+func (b *Batch) staggered() []string {
+	if !b.Mingled {
+		return b.filled
+	}
+	out := make([]string, 0, len(b.filled))
+	for first := range 2 {
+		for i := first; i < len(b.filled); i += 2 {
+			out = append(out, b.filled[i])
+		}
+	}
+	return out
+}
 
 // Statements are what the batch comes to: rows that are gone are deleted first, and then those that are there now are written, which takes the place of what stood in the way of
 // their unique keys: rows that have changed too. Each is at most about so many bytes long.
@@ -293,7 +312,7 @@ func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
 	}
 	there := texts(now)
 	if !b.table.filed { // see File
-		there = append(there, b.filled...)
+		there = append(there, b.staggered()...)
 	}
 	return func(yield func(string, *Claim) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }

@@ -91,7 +91,7 @@ func (b *Batch) File() (statement string, rows io.Reader, ok bool) {
 		names[i] = value.Ident(b.table.Columns[at].Name)
 	}
 	return "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE " + b.table.String() + ` CHARACTER SET binary FIELDS TERMINATED BY '\t' ESCAPED BY '\\' LINES TERMINATED BY '\n' (` +
-		strings.Join(names, ", ") + ")", &lines{list: b.filled}, true
+		strings.Join(names, ", ") + ")", &lines{list: b.staggered()}, true
 }
 
 // lines reads one text after the other.

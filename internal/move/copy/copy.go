@@ -59,7 +59,7 @@ type Target struct {
 	Range  vindex.KeyRange
 	// Unnoted is that of apply.Writer.
 	Unnoted bool
-	// Dial opens another session there, and Others are the ids of the streams from other sources into it. Both are needed with Config.OnDDL ApplyDDL.
+	// Dial opens another session there, which is needed with Config.OnDDL ApplyDDL. Others are the ids of the streams from other sources into it.
 	Dial   func(ctx context.Context) (*client.Conn, error)
 	Others []string
 }

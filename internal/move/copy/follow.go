@@ -145,7 +145,9 @@ func (c *copier) batches() [][]*move.Batch {
 	out := make([][]*move.Batch, len(c.Targets))
 	for i := range out {
 		for _, t := range c.into {
-			out[i] = append(out[i], t.NewBatch())
+			b := t.NewBatch()
+			b.Mingled = len(c.Targets[i].Others) > 0
+			out[i] = append(out[i], b)
 		}
 	}
 	return out

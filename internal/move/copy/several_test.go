@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"sync"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/apply"
 	"github.com/pelorusdb/pelorus/internal/move/copy"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -91,4 +93,61 @@ func TestSeveralLarge(t *testing.T) {
 	if changed != 2*each {
 		t.Errorf("%d rows have changed on the targets, want %d", changed, 2*each)
 	}
+}
+
+// TestSeveralCompact: rows that come to lie between those of another source leave the table's pages more than half full, whether they are sent as files or as statements.
+func TestSeveralCompact(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		b := &bed{t: t, source: s}
+		b.from = b.dial(s)
+		b.run(b.from, "SET GLOBAL local_infile = ON", "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", "CREATE DATABASE shop", "USE shop",
+			"CREATE TABLE whole (id INT PRIMARY KEY, pad VARCHAR(50)) STATS_AUTO_RECALC = 0", "CREATE TABLE low LIKE whole", "CREATE TABLE high LIKE whole",
+			fmt.Sprintf("INSERT INTO whole SELECT a.n + 100 * b.n AS id, REPEAT('x', 50) FROM (%s) a, (%s) b ORDER BY id", numbers(100), numbers(200)),
+			"INSERT INTO low SELECT * FROM whole WHERE SHA2(id, 256) < '8'", "INSERT INTO high SELECT * FROM whole WHERE SHA2(id, 256) >= '8'")
+		size := func(table string) (rows string, pages int) {
+			_, _, err := b.from.QueryAll(t.Context(), "ANALYZE LOCAL TABLE "+table)
+			_, got, asked := b.from.QueryAll(t.Context(), "SELECT (SELECT COUNT(*) FROM "+table+"), stat_value FROM mysql.innodb_index_stats WHERE stat_name = 'n_leaf_pages' AND table_name = '"+table+"'")
+			if err = errors.Join(err, asked); err == nil {
+				pages, err = strconv.Atoi(got[0][1].String())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			return got[0][0].String(), pages
+		}
+		all, least := size("whole")
+		tables, err := diff.Tables(t.Context(), b.from, "shop", []string{"low", "high"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for into, halves := range map[string][]*move.Table{"by_statements": tables, "by_files": {tables[0].Filed(), tables[1].Filed()}} {
+			b.run(b.from, "CREATE TABLE "+into+" LIKE whole")
+			for _, half := range halves {
+				b.run(b.from, move.CreateStream(into+half.Name, 0, b.position().String(), ""))
+				var conns [2]*client.Conn
+				for i := range conns {
+					if conns[i], err = client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", FoundRows: true, LocalFiles: true, InitSQL: apply.Session()}); err != nil {
+						t.Fatal(err)
+					}
+				}
+				err := once(t.Context(), copy.Config{
+					Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, move.Session()) }, ServerID: 99, Epoch: 1,
+					Tables: []copy.Table{{Table: half, Into: into}}, Targets: []copy.Target{{Conn: conns[0], Lanes: conns[1:], Stream: into + half.Name, Others: []string{"other"}}},
+					Told: func(p copy.Progress) error {
+						if p.Done {
+							return errEnough
+						}
+						return nil
+					},
+				})
+				if !errors.Is(err, errEnough) {
+					t.Fatal(err)
+				}
+			}
+			rows, pages := size(into)
+			if t.Logf("%s: %d pages, %d at best", into, pages, least); rows != all || pages > 2*least {
+				t.Errorf("%s: %s of %s rows are on %d pages", into, rows, all, pages)
+			}
+		}
+	})
 }

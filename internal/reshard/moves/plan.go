@@ -31,6 +31,9 @@ const capability = "streams_1"
 // room is how much more space the targets must have than the rows take on the sources: indexes that grow in another order, and logs.
 const room = 1.3
 
+// mingledRoom is that where the rows of several sources come to lie between each other, which leaves pages two thirds full.
+const mingledRoom = 2
+
 // Side reads who reigns over shards, which must all serve, or all not.
 func (d Deps) Side(ctx context.Context, keyspace string, names []string, serving bool) ([]*servers.Primary, error) {
 	var out []*servers.Primary
@@ -60,11 +63,15 @@ func (d Deps) Database(ctx context.Context, keyspace string) (string, error) {
 // Ends are the shards of one keyspace as a movement has them.
 func (d Deps) Ends(ctx context.Context, side []*servers.Primary) ([]*reshardv1.MovementEnd, error) {
 	database, err := d.Database(ctx, side[0].Shard.GetKeyspace())
+	return ends(side, database), err
+}
+
+func ends(side []*servers.Primary, database string) []*reshardv1.MovementEnd {
 	out := make([]*reshardv1.MovementEnd, len(side))
 	for i, p := range side {
 		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &database}
 	}
-	return out, err
+	return out
 }
 
 // Able asks the agents of all tablets whether they know what is expected of them, and whether the targets have room for tables; all if none are named. A replica that doesn't
@@ -105,7 +112,20 @@ func (d Deps) Able(ctx context.Context, sources, targets []*servers.Primary, tab
 			used += t.GetDataBytes()
 		}
 	}
-	return fits(used, free)
+	factor, err := roomFor(sources, targets)
+	if err != nil {
+		return err
+	}
+	return fits(used, factor, free)
+}
+
+// roomFor is room or mingledRoom.
+func roomFor(sources, targets []*servers.Primary) (float64, error) {
+	into, err := move.StreamsInto(&reshardv1.Movement{Sources: ends(sources, ""), Targets: ends(targets, "")})
+	if slices.ContainsFunc(into, func(from []int) bool { return len(from) > 1 }) {
+		return mingledRoom, err
+	}
+	return room, err
 }
 
 func freeBytes(s *tabletv1.FullStatus) *uint64 {
@@ -115,8 +135,8 @@ func freeBytes(s *tabletv1.FullStatus) *uint64 {
 	return s.Server.DiskFreeBytes
 }
 
-// fits refuses rows that take used bytes if the disks of the targets have no room for them. One whose free bytes are nil is not known, and may have it.
-func fits(used uint64, free []*uint64) error {
+// fits refuses rows that take used bytes if the disks of the targets have no room for factor times as many. One whose free bytes are nil is not known, and may have it.
+func fits(used uint64, factor float64, free []*uint64) error {
 	var sum uint64
 	for _, f := range free {
 		if f == nil {
@@ -124,10 +144,11 @@ func fits(used uint64, free []*uint64) error {
 		}
 		sum += *f
 	}
-	if float64(sum) >= room*float64(used) {
+	needed := uint64(factor * float64(used))
+	if sum >= needed {
 		return nil
 	}
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("the rows take %d MB on the source shards, and the target shards have %d MB free", used>>20, sum>>20)))
+	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("the rows take %d MB on the source shards, for which the target shards need %d MB; they have %d MB free", used>>20, needed>>20, sum>>20)))
 }
 
 // Document is a keyspace's vschema as it is written; an empty one if there is none.
