@@ -155,4 +155,7 @@ func TestLegible(t *testing.T) {
 	if got := (move.Place{"_latin1'\xe9\t'", "'é'"}).Legible(); got != `_latin1'\xE9\x09', 'é'` {
 		t.Errorf("it reads %q", got)
 	}
+	if got := (move.Place{"1", strings.Repeat("é", 500), "2"}).Legible(); got != "1, "+strings.Repeat("é", 38)+"..."+strings.Repeat("é", 38)+", 2" {
+		t.Errorf("a long one reads %q", got)
+	}
 }

@@ -19,8 +19,9 @@ type Place []string
 // String is the place's literals, byte for byte.
 func (p Place) String() string { return strings.Join(p, ", ") }
 
-// Legible is the place as people read it: control characters and bytes that are no UTF-8 are written like \xE9.
+// Legible is the place as people read it: control characters and bytes that are no UTF-8 are written like \xE9. Of a long one it has both ends.
 func (p Place) Legible() string {
+	const end = 80 // bytes
 	var out []byte
 	for rest := p.String(); rest != ""; {
 		char, n := utf8.DecodeRuneInString(rest)
@@ -30,6 +31,9 @@ func (p Place) Legible() string {
 			out = append(out, rest[:n]...)
 		}
 		rest = rest[n:]
+	}
+	if len(out) > 2*end {
+		return strings.ToValidUTF8(string(out[:end])+"..."+string(out[len(out)-end:]), "")
 	}
 	return string(out)
 }

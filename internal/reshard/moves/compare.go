@@ -258,7 +258,7 @@ func (c *comparison) note(ctx context.Context, t *move.Table, p diff.Progress) e
 	c.Rows, c.Restless, c.Wrong = c.Rows+int64(p.Rows), c.Restless+int64(p.Restless), c.Wrong+int64(len(p.Differences))
 	for _, d := range p.Differences {
 		if len(c.Found) < named {
-			c.Found = append(c.Found, finding{t.Name, fmt.Sprintf("(%.200s) is %s on the target shards", d.Row.Legible(), d.What)})
+			c.Found = append(c.Found, finding{t.Name, fmt.Sprintf("(%s) is %s on the target shards", d.Row.Legible(), d.What)})
 		}
 	}
 	if time.Since(c.saved) < saveEvery {
