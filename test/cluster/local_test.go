@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -332,6 +333,10 @@ func TestSupervised(t *testing.T) {
 
 // TestTerminalGone closes the window in which `up` runs: nobody reads what it says any more, and it ends the cluster.
 func TestTerminalGone(t *testing.T) {
+	if signal.Ignored(syscall.SIGHUP) { // by nohup; `up` would inherit that, but not that the signal is caught
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+		defer signal.Ignore(syscall.SIGHUP)
+	}
 	dir := servers.TempDir(t)
 	t.Cleanup(func() { // for a failure's sake
 		if out, err := exec.Command(cluster.Binary(t), "down", "--dir", dir).CombinedOutput(); err != nil {
@@ -348,6 +353,7 @@ func TestTerminalGone(t *testing.T) {
 	if err := s.cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
+	defer time.AfterFunc(3*time.Minute, func() { _ = s.cmd.Process.Kill() }).Stop() // Wait says so
 	if err := s.cmd.Wait(); err != nil {
 		t.Errorf("up after its terminal: %v", err)
 	}
