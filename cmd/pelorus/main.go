@@ -1,5 +1,4 @@
-// Command pelorus is every role of Pelorus and its command line client: `pelorus help` lists them. This package only wires; what
-// the commands do is in internal/cli.
+// Command pelorus is the single binary for all Pelorus server roles and the command-line client. Run `pelorus help` for a list of commands. They are implemented in internal/cli.
 package main
 
 import (

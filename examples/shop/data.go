@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Sizes of the shop: 100,000 rows together. The sequences in ids.sql go on behind the last customer and order.
+// Table sizes, 100,000 rows in total. The sequences in ids.sql start after the last customer and order ID.
 const (
 	customers = 5_000
 	orders    = 25_000
@@ -25,14 +25,14 @@ var (
 	states     = []string{"new", "paid", "shipped", "returned"}
 )
 
-// table is one table's rows as the text between VALUES and the end of an INSERT, in the order of their keys.
+// table holds the rows of one table as VALUES tuples, in primary key order.
 type table struct {
 	name, columns string
 	rows          []string
 }
 
-// shop makes all rows; they are the same each time.
-func shop() []table {
+// generateTables generates all rows. The result is deterministic.
+func generateTables() []table {
 	r := rand.New(rand.NewPCG(seed, 0))
 	return append([]table{productRows(r), customerRows(r)}, orderRows(r)...)
 }
@@ -47,7 +47,7 @@ func productRows(r *rand.Rand) table {
 	return t
 }
 
-// price is that of a product, as text with two decimals: 1.00 to 250.50.
+// price returns a product's price with two decimals, from 1.00 to 250.50.
 func price(product int) string {
 	cents := 100 + product*7919%24951
 	return fmt.Sprintf("%d.%02d", cents/100, cents%100)
@@ -59,25 +59,25 @@ func customerRows(r *rand.Rand) table {
 	t := table{name: "customer", columns: "id, email, name, city, created_at"}
 	for id := 1; id <= customers; id++ {
 		first, last := pick(r, firstNames), pick(r, lastNames)
-		t.rows = append(t.rows, fmt.Sprintf("(%d, 'customer%d@example.com', '%s %s', '%s', '%s')", id, id, first, last, pick(r, cities), moment(r)))
+		t.rows = append(t.rows, fmt.Sprintf("(%d, 'customer%d@example.com', '%s %s', '%s', '%s')", id, id, first, last, pick(r, cities), randomTime(r)))
 	}
 	return t
 }
 
-// moment is some second of the year 2025.
-func moment(r *rand.Rand) string {
+// randomTime returns a random DATETIME in 2025.
+func randomTime(r *rand.Rand) string {
 	begin := time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
 	return begin.Add(time.Duration(r.IntN(365*24*3600)) * time.Second).Format(time.DateTime)
 }
 
-// orderRows makes the orders and their items: two or three each, until there are as many as there shall be.
+// orderRows generates the orders and their items. Each order gets two or three items, so that the item count comes out exactly.
 func orderRows(r *rand.Rand) []table {
 	head := table{name: "orders", columns: "id, customer_id, placed_at, status, total"}
 	lines := table{name: "order_item", columns: "order_id, line, customer_id, product_id, quantity, price"}
 	for id := 1; id <= orders; id++ {
 		customer := 1 + r.IntN(customers)
 		total := 0
-		// Spread what is left evenly over the orders that are left.
+		// Spread the remaining items evenly over the remaining orders.
 		n := (items - len(lines.rows)) / (orders - id + 1)
 		if id%3 == 0 && n > 1 {
 			n--
@@ -90,12 +90,12 @@ func orderRows(r *rand.Rand) []table {
 			total += quantity * priceCents(product)
 			lines.rows = append(lines.rows, fmt.Sprintf("(%d, %d, %d, %d, %d, %s)", id, line, customer, product, quantity, price(product)))
 		}
-		head.rows = append(head.rows, fmt.Sprintf("(%d, %d, '%s', '%s', %d.%02d)", id, customer, moment(r), pick(r, states), total/100, total%100))
+		head.rows = append(head.rows, fmt.Sprintf("(%d, %d, '%s', '%s', %d.%02d)", id, customer, randomTime(r), pick(r, states), total/100, total%100))
 	}
 	return []table{head, lines}
 }
 
-// inserts cuts a table into INSERT statements of at most n rows.
+// inserts splits the table into INSERT statements of at most n rows.
 func (t table) inserts(n int) []string {
 	var out []string
 	for rows := t.rows; len(rows) > 0; {

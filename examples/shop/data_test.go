@@ -7,11 +7,11 @@ import (
 	"testing"
 )
 
-func TestShopIsTheSameEachTime(t *testing.T) {
+func TestDataIsDeterministic(t *testing.T) {
 	want := map[string]int{"customer": customers, "orders": orders, "order_item": items, "product": products}
 	sum := sha256.New()
 	total := 0
-	for _, tab := range shop() {
+	for _, tab := range generateTables() {
 		if len(tab.rows) != want[tab.name] {
 			t.Errorf("%s has %d rows, want %d", tab.name, len(tab.rows), want[tab.name])
 		}

@@ -1,5 +1,4 @@
-// Command shop fills the sample shop and asks it five questions. It is an ordinary application of the gateway: it uses the
-// usual Go driver for MySQL and knows nothing of shards. cluster.yaml, shop.sql and shop.json describe the cluster that it runs on.
+// Command shop loads the sample shop database and runs five queries against it. It is an ordinary gateway client: it uses the standard Go MySQL driver and is unaware of sharding. The files cluster.yaml, shop.sql and shop.json define its cluster.
 //
 //	pelorus up --detach --config examples/shop/cluster.yaml
 //	go run ./examples/shop
@@ -22,7 +21,7 @@ import (
 )
 
 const (
-	// rowsPerInsert keeps a statement at some 50 KB.
+	// rowsPerInsert keeps each statement at about 50 KB.
 	rowsPerInsert = 500
 	workers       = 4
 )
@@ -48,17 +47,17 @@ func run(ctx context.Context, addr string, w io.Writer) error {
 	db := sql.OpenDB(connector)
 	defer db.Close()
 	db.SetMaxOpenConns(workers)
-	if err := fill(ctx, db, w); err != nil {
+	if err := populate(ctx, db, w); err != nil {
 		return err
 	}
-	return ask(ctx, db, w)
+	return runSampleQueries(ctx, db, w)
 }
 
-// fill loads the rows unless they are there.
-func fill(ctx context.Context, db *sql.DB, w io.Writer) error {
+// populate loads every table that is not already complete.
+func populate(ctx context.Context, db *sql.DB, w io.Writer) error {
 	began := time.Now()
 	total := 0
-	for _, t := range shop() {
+	for _, t := range generateTables() {
 		var have int
 		if err := db.QueryRowContext(ctx, "SELECT COUNT(*) FROM "+t.name).Scan(&have); err != nil {
 			return fmt.Errorf("count the rows of %s: %w", t.name, err)
@@ -95,20 +94,20 @@ func load(ctx context.Context, db *sql.DB, t table) error {
 	return g.Wait()
 }
 
-// questions are asked in this order; each shows another way through the shards.
-var questions = []struct{ about, sql string }{
-	{"one customer, found by the sharding key: one shard", "SELECT name, city FROM customer WHERE id = 4711"},
-	{"some customers: only the shards that hold them, each asked only for its own", "SELECT id, name FROM customer WHERE id IN (7, 42, 1001) ORDER BY id"},
-	{"all that one customer bought: a join of four tables, on one shard, as written",
+// sampleQueries run in this order. Each demonstrates a different kind of routing.
+var sampleQueries = []struct{ about, sql string }{
+	{"one customer by sharding key: routed to a single shard", "SELECT name, city FROM customer WHERE id = 4711"},
+	{"several customers: each matching shard receives only its own IDs", "SELECT id, name FROM customer WHERE id IN (7, 42, 1001) ORDER BY id"},
+	{"one customer's purchases: a four-table join, sent unchanged to a single shard",
 		"SELECT o.id, o.status, p.name, i.quantity FROM customer c JOIN orders o ON o.customer_id = c.id JOIN order_item i ON i.customer_id = c.id AND i.order_id = o.id " +
 			"JOIN product p ON p.id = i.product_id WHERE c.id = 42 ORDER BY o.id, i.line LIMIT 5"},
-	{"orders by status: every shard counts and adds up, the gateway merges", "SELECT status, COUNT(*) AS orders, SUM(total) AS total FROM orders GROUP BY status ORDER BY status"},
-	{"the best cities: joined on each shard, merged, ordered and cut by the gateway",
+	{"orders by status: every shard aggregates, and the gateway merges the results", "SELECT status, COUNT(*) AS orders, SUM(total) AS total FROM orders GROUP BY status ORDER BY status"},
+	{"top cities by revenue: joined on each shard, then merged, sorted and limited by the gateway",
 		"SELECT c.city, SUM(o.total) AS revenue FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY c.city ORDER BY revenue DESC LIMIT 3"},
 }
 
-func ask(ctx context.Context, db *sql.DB, w io.Writer) error {
-	for i, q := range questions {
+func runSampleQueries(ctx context.Context, db *sql.DB, w io.Writer) error {
+	for i, q := range sampleQueries {
 		fmt.Fprintf(w, "\n%d. %s\n   %s\n", i+1, q.about, q.sql)
 		plan, err := query(ctx, db, "EXPLAIN FORMAT=PELORUS "+q.sql)
 		if err != nil {
@@ -122,7 +121,7 @@ func ask(ctx context.Context, db *sql.DB, w io.Writer) error {
 		began := time.Now()
 		rows, err := query(ctx, db, q.sql)
 		if err != nil {
-			return fmt.Errorf("ask %q: %w", q.sql, err)
+			return fmt.Errorf("run %q: %w", q.sql, err)
 		}
 		took := time.Since(began)
 		tw := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
@@ -137,7 +136,7 @@ func ask(ctx context.Context, db *sql.DB, w io.Writer) error {
 	return nil
 }
 
-// query returns the names of the columns and the rows, as text.
+// query returns the column names followed by the rows, all as text.
 func query(ctx context.Context, db *sql.DB, statement string) ([][]string, error) {
 	rows, err := db.QueryContext(ctx, statement)
 	if err != nil {

@@ -31,15 +31,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// bare is an agent of a shard whose record is of term 5, without a server that runs. It remembers term 4.
-func bare(t *testing.T) (*Agent, *service, *farStore) {
+// newBareAgent returns an agent with no running server. Its persisted term is 4, and the shard record is in term 5.
+func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 	t.Helper()
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
-	far := &farStore{Store: store}
+	topoStore := &partitionableStore{Store: store}
 	a := &Agent{
-		cfg: Config{Alias: "zone1-101", Keyspace: "shop", Shard: "-80", Dir: t.TempDir()}, log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(far),
-		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), witness: lease.NewWitness(keeper.Boottime()),
+		cfg: Config{Alias: "zone1-101", Keyspace: "shop", Shard: "-80", Dir: t.TempDir()}, log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
+		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), voter: lease.NewVoter(keeper.Boottime()),
 	}
 	must := func(err error) {
 		t.Helper()
@@ -50,99 +50,98 @@ func bare(t *testing.T) (*Agent, *service, *farStore) {
 	must(a.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
 	must(a.topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(5), Primary: proto.String("zone1-102")}))
 	var err error
-	a.memory, err = memory.Open(a.cfg.Dir)
+	a.stateFile, err = memory.Open(a.cfg.Dir)
 	must(err)
-	must(a.memory.Change(func(st *memory.State) { st.Term = 4 }))
-	a.rejoin, err = rejoin.New(rejoin.Config{Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: newServer(t, a.cfg.Dir), Tablet: tablet{a}, Log: a.log})
+	must(a.stateFile.Update(func(st *memory.State) { st.Term = 4 }))
+	a.rejoin, err = rejoin.New(rejoin.Config{Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: newServer(t, a.cfg.Dir), Tablet: rejoinAdapter{a}, Log: a.log})
 	must(err)
-	return a, &service{Rejoin: a.rejoin, agent: a}, far
+	return a, &service{Rejoin: a.rejoin, agent: a}, topoStore
 }
 
-// newServer is a server that does not run, and has no data.
+// newServer returns a stopped server with no data directory.
 func newServer(t *testing.T, dir string) *mysqld.Server {
 	t.Helper()
-	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: dir, Binary: servers.Binary(t, servers.Families()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 101})
+	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: dir, Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 101})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return srv
 }
 
-// rule says what keeps a call from doing harm in a reign that is over, or from naming one that there never was.
-type rule string
+// termRule describes how an RPC is protected against stale and nonexistent terms.
+type termRule string
 
 const (
-	// admitted: it carries a term, which is checked and remembered before anything is done.
-	admitted rule = "admitted by its term"
-	// answered: it carries a term, and a wrong one is answered and not refused.
-	answered rule = "answered by its term"
-	// looks: it changes nothing.
-	looks rule = "changes nothing"
-	// anytime: it changes what belongs to no reign, by the word of a person or of whoever began it.
-	anytime rule = "belongs to no reign"
+	// rejectsBadTerm means that the request's term is validated and persisted before the RPC acts.
+	rejectsBadTerm termRule = "rejects an invalid term"
+	// declinesBadTerm means that an invalid term yields a negative response instead of an error.
+	declinesBadTerm termRule = "declines an invalid term in its response"
+	// readOnlyRPC means that the RPC changes nothing.
+	readOnlyRPC termRule = "changes nothing"
+	// termIndependent means that the RPC changes state unrelated to a term, on behalf of the operator or of the caller that created the state.
+	termIndependent termRule = "is independent of the term"
 )
 
-// rules has every call of the agent's service.
-var rules = map[string]rule{
-	"GetFullStatus": looks, "WatchStatus": looks, "WaitPosition": looks, "GetSchema": looks, "ListTransactions": looks, "ListExtra": looks, "ReadExtra": looks,
-	"SendData": looks, // what it sends is a copy, and who puts a copy in place is admitted by InstallClone
-	"Promote":  admitted, "Demote": admitted, "UndoDemote": admitted, "SetSource": admitted, "StopReceiver": admitted, "StartReceiver": admitted,
-	"FenceServer": admitted, "SetSemiSync": admitted, "SaveExtra": admitted, "Clone": admitted, "InstallClone": admitted,
-	"ConfirmReign":       answered,
-	"StartServer":        anytime, // the server starts closed, and gets its role from the topology
-	"StopServer":         anytime, // it closes
-	"ExecuteSql":         anytime, // the administrator's statements are as good as a session on the server
-	"RetryTransaction":   anytime, // the primary alone has any, and asks those who decide
-	"DiscardTransaction": anytime, // the same, by a person
-	"AbandonClone":       anytime, // it names a copy that is not in place
+// termRules covers every RPC of the tablet service.
+var termRules = map[string]termRule{
+	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC, "ListTransactions": readOnlyRPC, "ListExtra": readOnlyRPC, "ReadExtra": readOnlyRPC,
+	"SendData": readOnlyRPC, // only sends a copy; InstallClone checks the term
+	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm, "StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
+	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveExtra": rejectsBadTerm, "Clone": rejectsBadTerm, "InstallClone": rejectsBadTerm,
+	"ConfirmReign":       declinesBadTerm,
+	"StartServer":        termIndependent, // the server starts fenced and gets its role from the topology
+	"StopServer":         termIndependent, // can only stop writes
+	"ExecuteSql":         termIndependent, // equivalent to an administrator's session on the server
+	"RetryTransaction":   termIndependent, // acts only on the primary, which consults the coordinator
+	"DiscardTransaction": termIndependent, // likewise, at the operator's request
+	"AbandonClone":       termIndependent, // affects only a clone that is not installed
 }
 
-// TestEveryCallHasARule: no call that acts in a reign is taken of one that is over or that nobody has heard of, and what such a call names is not
-// remembered. A new call has to be given its rule here.
-func TestEveryCallHasARule(t *testing.T) {
+// TestEveryRPCHasTermRule verifies that every RPC with a term rejects stale and nonexistent terms and does not persist them. A new RPC must be added to termRules.
+func TestEveryRPCHasTermRule(t *testing.T) {
 	methods := tabletv1.File_pelorus_tablet_v1_tablet_proto.Services().ByName("TabletService").Methods()
 	for i := range methods.Len() {
 		m := methods.Get(i)
 		name, hasTerm := string(m.Name()), m.Input().Fields().ByName("term") != nil
-		r, known := rules[name]
+		r, known := termRules[name]
 		if !known {
 			t.Errorf("%s has no rule", name)
 		}
-		if byTerm := r == admitted || r == answered; hasTerm != byTerm {
+		if byTerm := r == rejectsBadTerm || r == declinesBadTerm; hasTerm != byTerm {
 			t.Errorf("%s: its request has a term: %v, and it %s", name, hasTerm, r)
 		}
 		if !hasTerm {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
-			a, s, far := bare(t)
+			a, s, topoStore := newBareAgent(t)
 			for _, call := range []struct {
-				what string
-				term uint64
-				away bool
+				what        string
+				term        uint64
+				unreachable bool
 			}{
-				{"a reign that is over", 3, false},
-				{"the next reign, which has not begun", 6, false},
-				{"a reign that nobody has heard of", 1 << 63, false},
-				{"the same while the topology is away", 1 << 63, true},
+				{"a stale term", 3, false},
+				{"the next term, which has not begun", 6, false},
+				{"a nonexistent term", 1 << 63, false},
+				{"a nonexistent term with the topology unreachable", 1 << 63, true},
 			} {
-				far.away.Store(call.away)
-				if refused, err := callWith(t, s, name, call.term); !refused {
+				topoStore.unreachable.Store(call.unreachable)
+				if refused, err := callWithTerm(t, s, name, call.term); !refused {
 					t.Errorf("%s is not refused: %v", call.what, err)
 				}
-				if got := a.memory.State(); got != (memory.State{Term: 4}) {
-					t.Errorf("after %s it remembers %+v", call.what, got)
+				if got := a.stateFile.State(); got != (memory.State{Term: 4}) {
+					t.Errorf("after %s the persistent state is %+v", call.what, got)
 				}
 			}
 		})
 	}
-	if len(rules) != methods.Len() {
-		t.Errorf("%d rules for %d calls", len(rules), methods.Len())
+	if len(termRules) != methods.Len() {
+		t.Errorf("%d rules for %d calls", len(termRules), methods.Len())
 	}
 }
 
-// callWith makes a call by its name, and says whether it was refused because of its term.
-func callWith(t *testing.T, s *service, name string, term uint64) (refused bool, err error) {
+// callWithTerm invokes the named RPC and reports whether it was rejected because of its term.
+func callWithTerm(t *testing.T, s *service, name string, term uint64) (refused bool, err error) {
 	t.Helper()
 	method := reflect.ValueOf(s).MethodByName(name)
 	req := reflect.New(method.Type().In(1).Elem())
@@ -161,34 +160,34 @@ func callWith(t *testing.T, s *service, name string, term uint64) (refused bool,
 	return code == connect.CodeFailedPrecondition || code == connect.CodeAborted, err
 }
 
-// TestBelieve: which terms an agent takes from a caller that it does not know itself.
-func TestBelieve(t *testing.T) {
+// TestValidateTerm checks which request terms the agent accepts.
+func TestValidateTerm(t *testing.T) {
 	for name, tt := range map[string]struct {
-		term, seen uint64
-		away, gone bool
-		want       connect.Code // 0: it is believed
+		term, seen        uint64
+		unreachable, gone bool
+		want              connect.Code // 0 if the term is accepted
 	}{
-		"known":                             {term: 4},
-		"known, of an older record":         {term: 9, seen: 9},
-		"the record's":                      {term: 5},
-		"above the record":                  {term: 6, want: connect.CodeFailedPrecondition},
-		"a shard that was deleted":          {term: 5, gone: true, want: connect.CodeFailedPrecondition},
-		"known, topology away":              {term: 4, away: true},
-		"the next, topology away":           {term: 5, away: true},
-		"one further, topology away":        {term: 6, away: true, want: connect.CodeAborted},
-		"the largest, topology away":        {term: 1<<64 - 1, away: true, want: connect.CodeAborted},
-		"what was seen last, topology away": {term: 6, seen: 6, away: true},
+		"known":                                 {term: 4},
+		"known from the cached view":            {term: 9, seen: 9},
+		"equal to the shard record":             {term: 5},
+		"above the record":                      {term: 6, want: connect.CodeFailedPrecondition},
+		"a shard that was deleted":              {term: 5, gone: true, want: connect.CodeFailedPrecondition},
+		"known, topology unreachable":           {term: 4, unreachable: true},
+		"next term, topology unreachable":       {term: 5, unreachable: true},
+		"two terms ahead, topology unreachable": {term: 6, unreachable: true, want: connect.CodeAborted},
+		"largest term, topology unreachable":    {term: 1<<64 - 1, unreachable: true, want: connect.CodeAborted},
+		"cached term, topology unreachable":     {term: 6, seen: 6, unreachable: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a, _, far := bare(t)
+			a, _, topoStore := newBareAgent(t)
 			if tt.seen > 0 {
 				a.view = &topo.ShardView{Shard: &topov1.Shard{Term: &tt.seen}}
 			}
 			if tt.gone {
 				a.cfg.Shard = "80-"
 			}
-			far.away.Store(tt.away)
-			err := a.believe(t.Context(), tt.term)
+			topoStore.unreachable.Store(tt.unreachable)
+			err := a.validateTerm(t.Context(), tt.term)
 			if got := connect.CodeOf(err); (err == nil) != (tt.want == 0) || err != nil && got != tt.want {
 				t.Errorf("got %v, want %v", err, tt.want)
 			}
@@ -196,9 +195,9 @@ func TestBelieve(t *testing.T) {
 	}
 }
 
-// TestConfirmedTermIsRemembered: a tablet that has given its word to a reign confirms none before it.
-func TestConfirmedTermIsRemembered(t *testing.T) {
-	a, s, _ := bare(t)
+// TestGrantedTermIsPersisted verifies that a tablet refuses lease grants for terms older than one it has granted.
+func TestGrantedTermIsPersisted(t *testing.T) {
+	a, s, _ := newBareAgent(t)
 	for _, tt := range []struct {
 		term, newer uint64
 	}{{4, 0}, {5, 0}, {4, 5}} {
@@ -207,59 +206,59 @@ func TestConfirmedTermIsRemembered(t *testing.T) {
 			t.Errorf("term %d: %v, %v", tt.term, r, err)
 		}
 	}
-	if got := a.memory.State().Term; got != 5 {
-		t.Errorf("it remembers term %d", got)
+	if got := a.stateFile.State().Term; got != 5 {
+		t.Errorf("persisted term is %d", got)
 	}
 }
 
-// TestDemotedByOne: while a call ends the reign, which lets clients finish, the agent's own look does not cut them off.
-func TestDemotedByOne(t *testing.T) {
-	a, _, _ := bare(t)
+// TestReconcileDoesNotFenceDuringDemote verifies that the reconcile loop does not disconnect clients while Demote is draining them.
+func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
+	a, _, _ := newBareAgent(t)
 	a.srv = newServer(t, a.cfg.Dir)
 	a.view = &topo.ShardView{
 		Shard:   &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
 		Tablets: map[string]*topov1.Tablet{a.cfg.Alias: {Alias: &a.cfg.Alias, Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum()}},
 	}
-	if err := a.memory.End(func(st *memory.State) { st.Term, st.DemotedTerm = 5, 5 }); err != nil {
+	if err := a.stateFile.Revoke(func(st *memory.State) { st.Term, st.DemotedTerm = 5, 5 }); err != nil {
 		t.Fatal(err)
 	}
 	a.demoting.Add(1)
-	if err := a.keepOnce(t.Context(), &mysqld.Restarts{}); err != nil {
-		t.Errorf("while it is demoted: %v", err)
+	if err := a.reconcileOnce(t.Context(), &mysqld.RestartBackoff{}); err != nil {
+		t.Errorf("during the demotion: %v", err)
 	}
 	a.demoting.Add(-1)
-	// There is no data directory, which it finds when it goes to the server.
-	if err := a.keepOnce(t.Context(), &mysqld.Restarts{}); err == nil || !strings.Contains(err.Error(), "is gone") {
-		t.Errorf("when nobody demotes it any more: %v", err)
+	// The error about the missing data directory shows that the pass reached the server.
+	if err := a.reconcileOnce(t.Context(), &mysqld.RestartBackoff{}); err == nil || !strings.Contains(err.Error(), "is missing") {
+		t.Errorf("after the demotion: %v", err)
 	}
 }
 
-// lines are those of a log.
-type lines chan string
+// logLines is a writer that sends each log line to the channel.
+type logLines chan string
 
-func (l lines) Write(b []byte) (int, error) {
+func (l logLines) Write(b []byte) (int, error) {
 	l <- string(b)
 	return len(b), nil
 }
 
-// TestRemovedStaysAway: a tablet whose server was stopped as its shard was removed does not come back with its agent, until there is such a shard again. A new one may come before its shard.
-func TestRemovedStaysAway(t *testing.T) {
+// TestRemovedTabletDoesNotRegister verifies that a tablet stopped by the removal of its shard does not register again until the shard exists. A new tablet may register before its shard is created.
+func TestRemovedTabletDoesNotRegister(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
 	for _, stopped := range []bool{false, true} {
-		a, _, _ := bare(t)
+		a, _, _ := newBareAgent(t)
 		a.srv, a.cfg.Shard, a.cfg.Type = newServer(t, a.cfg.Dir), "80-", "replica"
-		said := make(lines, 10)
-		a.log = slog.New(slog.NewTextHandler(said, nil))
-		if err := a.memory.Change(func(st *memory.State) { st.Stopped = stopped }); err != nil {
+		logged := make(logLines, 10)
+		a.log = slog.New(slog.NewTextHandler(logged, nil))
+		if err := a.stateFile.Update(func(st *memory.State) { st.Stopped = stopped }); err != nil {
 			t.Fatal(err)
 		}
 		done := make(chan struct{})
 		go func() { defer close(done); a.register(t.Context(), l) }()
-		first := <-said
+		first := <-logged
 		if _, _, err := a.topo.TabletByAlias(t.Context(), a.cfg.Alias); errors.Is(err, topo.ErrNotFound) != stopped || strings.Contains(first, "told to stay down") != stopped {
 			t.Errorf("stopped: %v, its record: %v, its log: %s", stopped, err, first)
 		}
@@ -273,10 +272,10 @@ func TestRemovedStaysAway(t *testing.T) {
 	}
 }
 
-// TestStopOnFullDisk: a server is not left open with nobody who looks after it because the agent cannot note that it is to stay down.
+// TestStopOnFullDisk verifies that the server is shut down, and not left writable and unmanaged, when the agent cannot persist the stopped flag.
 func TestStopOnFullDisk(t *testing.T) {
-	a, s, _ := bare(t)
-	a.srv, a.db, a.vitals = newServer(t, t.TempDir()), dba.Open(dba.Config{}), vitals.New()
+	a, s, _ := newBareAgent(t)
+	a.srv, a.db, a.hostMonitor = newServer(t, t.TempDir()), dba.Open(dba.Config{}), vitals.NewHostMonitor()
 	cmd := osexec.Command("/bin/sh", "-c", "read end", "/usr/sbin/mysqld", "--defaults-file="+filepath.Join(a.srv.Dir(), "my.cnf"))
 	if _, err := cmd.StdinPipe(); err != nil { // it is never written to
 		t.Fatal(err)
@@ -284,18 +283,18 @@ func TestStopOnFullDisk(t *testing.T) {
 	if err := errors.Join(os.RemoveAll(a.cfg.Dir), cmd.Start()); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = errors.Join(cmd.Process.Kill(), cmd.Wait()) }() // it has ended, unless the test fails
+	defer func() { _ = errors.Join(cmd.Process.Kill(), cmd.Wait()) }() // already exited unless the test fails
 	running, err := a.srv.Find()
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = s.StopServer(t.Context(), connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
-	if err == nil || !strings.Contains(err.Error(), "the next agent would start it again") {
-		t.Errorf("the failure is not told: %v", err)
+	if err == nil || !strings.Contains(err.Error(), "a restarted agent would start it again") {
+		t.Errorf("the failure was not reported: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := running.Wait(ctx); err != nil {
-		t.Errorf("the server was not asked to end: %v", err)
+		t.Errorf("the server was not asked to shut down: %v", err)
 	}
 }

@@ -43,153 +43,153 @@ import (
 )
 
 const (
-	// registerPause is between two attempts to register while the topology cannot be reached.
-	registerPause = time.Second
-	// topoTime bounds one request to the topology.
-	topoTime = 5 * time.Second
+	// registerRetryDelay is the delay between registration attempts while the topology is unreachable.
+	registerRetryDelay = time.Second
+	// topoTimeout bounds one request to the topology.
+	topoTimeout = 5 * time.Second
 )
 
-// Parts are what others contribute to an agent. All may be nil.
-type Parts struct {
-	// Store replaces the etcd that the configuration names.
+// Deps holds dependencies that a caller can inject into an agent. All fields may be nil.
+type Deps struct {
+	// Store replaces the etcd cluster named in the configuration.
 	Store topo.Store
-	// LeaseStore is the way to the same etcd that is used for the lease alone; Store if nil.
+	// LeaseStore is a separate connection to the same etcd cluster, used only for the lease. It defaults to Store.
 	LeaseStore topo.Store
 }
 
-// Agent looks after one server.
+// Agent manages one MySQL or MariaDB server.
 type Agent struct {
 	cfg   Config
 	creds credentials.Credentials
 	log   *slog.Logger
 	topo  *topo.Topo
-	parts Parts
+	deps  Deps
 
 	// srv is nil for an adopted server.
 	srv *mysqld.Server
 	db  *dba.DB
-	// ways are what the server needs to have, door keeps applications out of it.
-	ways *accounts.Ways
-	door *accounts.Door
-	// op admits one operation on the server at a time.
+	// provisioner bootstraps the server. accountLock locks and unlocks its application account.
+	provisioner *accounts.Provisioner
+	accountLock *accounts.AccountLock
+	// op is a semaphore that serializes operations on the server.
 	op chan struct{}
-	// died tells that the server's process has just ended.
+	// died signals that the server process has just exited.
 	died chan struct{}
-	// wake asks for a look at server and topology now.
+	// wake triggers an immediate reconcile pass.
 	wake chan struct{}
-	// newcomer gets the answer for isNewcomer, and is closed then.
-	newcomer chan bool
+	// newTablet receives the result for isNewTablet and is then closed.
+	newTablet chan bool
 
 	lease  *keeper.Keeper
 	peers  *peers.Peers
 	rejoin *rejoin.Rejoin
-	// aside is a way to the server that nothing but a lapsed reign uses, so that nothing is in its way.
-	aside    *dba.DB
-	redo     *resolve.Resolver
-	mover    *mover.Mover
-	again    *repl.Reconnector
-	reader   *status.Reader
-	hub      *status.Hub
-	metrics  *status.Metrics
-	registry *prometheus.Registry
-	started  time.Time
-	vitals   *vitals.Vitals
-	// hidden are the fields of the status that nobody is told.
+	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work cannot delay the fence.
+	fenceDB     *dba.DB
+	redo        *resolve.Resolver
+	streamer    *mover.Streamer
+	reconnector *repl.Reconnector
+	reader      *status.Reader
+	hub         *status.Hub
+	metrics     *status.Metrics
+	registry    *prometheus.Registry
+	started     time.Time
+	hostMonitor *vitals.HostMonitor
+	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
 
-	// memory is what must not be forgotten.
-	memory *memory.Memory
-	// demoting is how many calls are ending this tablet's reign, which are gentler to its clients than the end that the duty asks for.
+	// stateFile holds the state that must survive an agent restart.
+	stateFile *memory.Store
+	// demoting counts the Demote calls in progress. Demote drains clients gracefully, so the reconcile loop does not fence the server while the count is positive.
 	demoting atomic.Int32
-	// restored is when the server was last found to be set up; only operations use it.
-	restored time.Time
+	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
+	setupCheckedAt time.Time
 
 	mu sync.Mutex
-	// witness is what this tablet has promised to reigns of others.
-	witness *lease.Witness
-	// repl is nil until the server has answered once.
+	// voter tracks the lease grants that this tablet has given to the shard's primary.
+	voter *lease.Voter
+	// repl is nil until the server first responds.
 	repl *repl.Repl
-	// granted is the database on which accounts have their rights.
-	granted string
-	// played is the duty that the server did when it was last looked at.
-	played   duty.Duty
-	view     *topo.ShardView
-	keyspace *topov1.Keyspace
-	// newest is the shard's record as it was read when somebody spoke of a term that the view did not have yet.
-	newest *topov1.Shard
-	// own is what the agent believes its server to be.
-	own topov1.TabletType
-	// decided says that own and fenceReason are known.
-	decided bool
-	// fenceReason is why the server is held closed; empty when it is not.
+	// grantedDB is the database on which the accounts have been granted privileges.
+	grantedDB string
+	// reconciled is the desired state applied by the last successful reconcile pass.
+	reconciled duty.DesiredState
+	view       *topo.ShardView
+	keyspace   *topov1.Keyspace
+	// latestShard is the shard record that was fetched when a request carried a newer term than view.
+	latestShard *topov1.Shard
+	// ownType is the tablet type according to the agent itself.
+	ownType topov1.TabletType
+	// roleKnown is true once ownType and fenceReason are valid.
+	roleKnown bool
+	// fenceReason explains why the server is fenced. It is empty if the server is not fenced.
 	fenceReason string
-	// down says that the server was told to stay down while this agent lives.
+	// down is true if the server was asked to stay down for the lifetime of this agent process.
 	down    bool
 	primary string
-	// detour is the source that the server was told to follow instead of the primary; nil if none.
-	detour *duty.Detour
-	// ready says that the server plays the role that the topology gives it.
+	// tempSource is the source that the server replicates from instead of the primary, or nil.
+	tempSource *duty.TempSource
+	// ready is true if the server has the role that the topology assigns to it.
 	ready     bool
 	lastError string
-	// beating is closed when the last heartbeat has ended; nil before the first.
-	beating chan struct{}
+	// heartbeatDone is closed when the latest heartbeat write finishes. It is nil before the first heartbeat.
+	heartbeatDone chan struct{}
 }
 
-// Run is the role's main: it returns when ctx ends, without touching the server, or when the agent cannot work at all.
+// Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when it returns.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
-	return RunWith(ctx, cfg, log, Parts{})
+	return RunWith(ctx, cfg, log, Deps{})
 }
 
-// RunWith is Run with parts that others contribute.
-func RunWith(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) error {
+// RunWith is like Run but accepts injected dependencies.
+func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error {
 	if err := cfg.Validate(); err != nil {
-		return fmt.Errorf("the tablet's configuration is wrong: %w", err)
+		return fmt.Errorf("invalid tablet configuration: %w", err)
 	}
 	lock, err := memory.Lock(ctx, cfg.Dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Unlock()
-	a, err := newAgent(ctx, cfg, log, parts)
+	a, err := newAgent(ctx, cfg, log, deps)
 	if err != nil {
 		return err
 	}
 	defer a.db.Close()
-	defer a.aside.Close()
+	defer a.fenceDB.Close()
 	if a.rejoin, err = a.newRejoin(); err != nil {
 		return err
 	}
 	defer a.rejoin.Close()
-	parts, closeStores, err := openStores(cfg, log, parts)
+	deps, closeStores, err := openStores(cfg, log, deps)
 	if err != nil {
 		return err
 	}
 	defer closeStores()
-	a.topo = topo.New(parts.Store).WithLogger(log)
-	a.lease = a.newKeeper(topo.New(parts.LeaseStore).WithLogger(log))
+	a.topo = topo.New(deps.Store).WithLogger(log)
+	a.lease = a.newKeeper(topo.New(deps.LeaseStore).WithLogger(log))
 	a.redo = a.newResolver()
 	defer a.redo.Close()
-	a.mover = a.newMover()
+	a.streamer = a.newStreamer()
 	listener, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("listen for the agent's service: %w", err)
+		return fmt.Errorf("listen for agent RPCs: %w", err)
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
-	group.Go(func() error { a.introduce(ctx); a.register(ctx, listener); return nil })
-	group.Go(func() error { a.followTopology(ctx); return nil })
+	group.Go(func() error { a.detectNewTablet(ctx); a.register(ctx, listener); return nil })
+	group.Go(func() error { a.watchTopology(ctx); return nil })
 	group.Go(func() error { a.lease.Run(ctx); return nil })
 	group.Go(func() error { a.peers.Run(ctx); return nil })
-	group.Go(func() error { a.keep(ctx); return nil })
-	group.Go(func() error { a.observe(ctx); return nil })
-	group.Go(func() error { a.beat(ctx); return nil })
-	group.Go(func() error { a.vitals.WatchClock(ctx, a.peers.Forget); return nil })
+	group.Go(func() error { a.reconcileLoop(ctx); return nil })
+	group.Go(func() error { a.statusLoop(ctx); return nil })
+	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
+	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
 	group.Go(func() error { a.redo.Run(ctx); return nil })
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
-	group.Go(func() error { a.again.Run(ctx); return nil })
-	group.Go(func() error { a.mover.Run(ctx); return nil })
+	group.Go(func() error { a.reconnector.Run(ctx); return nil })
+	group.Go(func() error { a.streamer.Run(ctx); return nil })
 	if a.srv != nil {
-		group.Go(func() error { a.vitals.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
+		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
 		group.Go(func() error { a.watchServer(ctx); return nil })
 	}
 	err = group.Wait()
@@ -199,32 +199,32 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) err
 	return err
 }
 
-// openStores connects to etcd where no store was contributed: once for everything, and once for the lease alone.
-func openStores(cfg Config, log *slog.Logger, parts Parts) (Parts, func(), error) {
+// openStores connects to etcd unless a store was injected. It opens one connection for general use and one for the lease.
+func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	var opened []topo.Store
 	closeAll := func() {
 		for _, s := range opened {
 			s.Close()
 		}
 	}
-	if parts.Store == nil {
-		for _, p := range []*topo.Store{&parts.Store, &parts.LeaseStore} {
+	if deps.Store == nil {
+		for _, p := range []*topo.Store{&deps.Store, &deps.LeaseStore} {
 			store, err := etcd.Open(etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log})
 			if err != nil {
 				closeAll()
-				return parts, nil, err
+				return deps, nil, err
 			}
 			opened = append(opened, store)
 			*p = store
 		}
 	}
-	if parts.LeaseStore == nil {
-		parts.LeaseStore = parts.Store
+	if deps.LeaseStore == nil {
+		deps.LeaseStore = deps.Store
 	}
-	return parts, closeAll, nil
+	return deps, closeAll, nil
 }
 
-func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*Agent, error) {
+func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Agent, error) {
 	creds, err := credentials.Load(cfg.Credentials)
 	if err != nil {
 		return nil, err
@@ -233,17 +233,17 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*
 	if err != nil {
 		return nil, err
 	}
-	remembered, err := memory.Open(cfg.Dir)
+	stateFile, err := memory.Open(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
 	a := &Agent{
-		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), parts: parts, memory: remembered, started: time.Now(),
-		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), newcomer: make(chan bool, 1),
-		hub: status.NewHub(), registry: prometheus.NewRegistry(), vitals: vitals.New(), hidden: hidden,
-		witness: lease.NewWitness(keeper.Boottime()), peers: peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
+		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile, started: time.Now(),
+		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), newTablet: make(chan bool, 1),
+		hub: status.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: vitals.NewHostMonitor(), hidden: hidden,
+		voter: lease.NewVoter(keeper.Boottime()), peers: peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
-	// Where an adopted server keeps its data is not known, so its disk is not either.
+	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
 	network, addr, dir := "unix", cfg.Adopt, ""
 	if cfg.Adopt == "" {
 		_, uid, err := topo.ParseAlias(cfg.Alias)
@@ -262,71 +262,71 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, parts Parts) (*
 	} else if !strings.HasPrefix(cfg.Adopt, "/") {
 		network = "tcp"
 	}
-	way := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
-	a.db, a.aside = dba.Open(way), dba.Open(way)
-	a.ways, a.door = accounts.NewWays(a.db, creds, a.srv == nil), accounts.NewDoor(a.db, creds.App.User)
-	a.again = repl.NewReconnector(creds.DBA, a.unheld, a.log)
+	dbConfig := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
+	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
+	a.provisioner, a.accountLock = accounts.NewProvisioner(a.db, creds, a.srv == nil), accounts.NewAccountLock(a.db, creds.App.User)
+	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
 	a.reader = status.NewReader(a.db, dir, creds.App.User)
 	a.metrics = status.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }
 
-// introduce finds out whether the tablet is a newcomer, before it has a record. It tries until the topology answers.
-func (a *Agent) introduce(ctx context.Context) {
-	defer close(a.newcomer)
-	for said := ""; a.srv != nil && !a.srv.Initialised(); {
-		attempt, cancel := context.WithTimeout(ctx, topoTime)
+// detectNewTablet determines, before registration, whether the tablet has neither data nor a topology record. It retries until the topology responds.
+func (a *Agent) detectNewTablet(ctx context.Context) {
+	defer close(a.newTablet)
+	for lastLogged := ""; a.srv != nil && !a.srv.Initialized(); {
+		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
 		_, _, err := a.topo.TabletByAlias(attempt, a.cfg.Alias)
 		cancel()
 		if err == nil || errors.Is(err, topo.ErrNotFound) {
-			a.newcomer <- err != nil
+			a.newTablet <- err != nil
 			return
 		}
-		if said != err.Error() {
-			said = err.Error()
-			a.log.Warn("the tablet's record could not be read; trying again", "error", err)
+		if lastLogged != err.Error() {
+			lastLogged = err.Error()
+			a.log.Warn("failed to read the tablet record; retrying", "error", err)
 		}
-		if !pause(ctx, registerPause) {
+		if !sleep(ctx, registerRetryDelay) {
 			return
 		}
 	}
 }
 
-// register puts the tablet's record, and tries until it could.
+// register writes the tablet record to the topology, retrying until it succeeds.
 func (a *Agent) register(ctx context.Context, l net.Listener) {
-	rec, err := a.record(l)
+	rec, err := a.tabletRecord(l)
 	if err != nil {
-		a.log.Error("the tablet cannot be registered", "error", err)
+		a.log.Error("cannot register the tablet", "error", err)
 		return
 	}
-	for said := ""; ; {
-		attempt, cancel := context.WithTimeout(ctx, topoTime)
-		_, err := a.topo.RegisterTablet(attempt, rec, a.memory.State().Stopped)
+	for lastLogged := ""; ; {
+		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
+		_, err := a.topo.RegisterTablet(attempt, rec, a.stateFile.State().Stopped)
 		cancel()
 		if err == nil {
 			a.log.Info("tablet_registered", "keyspace", a.cfg.Keyspace, "shard", a.cfg.Shard)
 			if rec.ServerVersion != nil {
 				return
 			}
-			for err = a.ways.Version(ctx, rec); err != nil; err = a.ways.Version(ctx, rec) {
-				a.log.Warn("the adopted server does not say its version; trying again", "error", err)
-				if !pause(ctx, registerPause) {
+			for err = a.provisioner.FillVersion(ctx, rec); err != nil; err = a.provisioner.FillVersion(ctx, rec) {
+				a.log.Warn("failed to read the adopted server's version; retrying", "error", err)
+				if !sleep(ctx, registerRetryDelay) {
 					return
 				}
 			}
 			continue
 		}
-		if said != err.Error() { // a tablet that was removed tries for ever
-			said = err.Error()
-			a.log.Warn("the tablet could not be registered; trying again", "error", err)
+		if lastLogged != err.Error() { // log once: a removed tablet retries forever
+			lastLogged = err.Error()
+			a.log.Warn("failed to register the tablet; retrying", "error", err)
 		}
-		if !pause(ctx, registerPause) {
+		if !sleep(ctx, registerRetryDelay) {
 			return
 		}
 	}
 }
 
-func (a *Agent) record(l net.Listener) (*topov1.Tablet, error) {
+func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 	cell, uid, err := topo.ParseAlias(a.cfg.Alias)
 	if err != nil {
 		return nil, err
@@ -342,7 +342,7 @@ func (a *Agent) record(l net.Listener) (*topov1.Tablet, error) {
 	}
 	rec.Leases = rec.RegisteredAt
 	if a.srv != nil {
-		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().Family), proto.String(a.srv.Binary().Version)
+		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)
 		rec.MysqlSocket = proto.String(a.srv.Socket())
 	} else if _, port, err := net.SplitHostPort(a.cfg.Adopt); err == nil {
 		if n, err := strconv.ParseUint(port, 10, 16); err == nil {
@@ -352,8 +352,8 @@ func (a *Agent) record(l net.Listener) (*topov1.Tablet, error) {
 	return rec, nil
 }
 
-// followTopology keeps the last view of the shard and of its keyspace's record. While the topology is away the last ones stay.
-func (a *Agent) followTopology(ctx context.Context) {
+// watchTopology caches the latest shard view and keyspace record. The cached values stay in use while the topology is unreachable.
+func (a *Agent) watchTopology(ctx context.Context) {
 	shards, keyspaces := a.topo.WatchShard(ctx, a.cfg.Keyspace, a.cfg.Shard), a.topo.WatchKeyspaceRecord(ctx, a.cfg.Keyspace)
 	for shards != nil || keyspaces != nil {
 		select {
@@ -362,46 +362,46 @@ func (a *Agent) followTopology(ctx context.Context) {
 				shards = nil
 				continue
 			}
-			a.seeShard(ctx, view)
+			a.updateShardView(ctx, view)
 		case rec, ok := <-keyspaces:
 			if !ok {
 				keyspaces = nil
 			}
-			a.seeKeyspace(rec)
+			a.updateKeyspace(rec)
 		}
-		if !a.plays() {
-			a.look()
+		if !a.isReconciled() {
+			a.triggerReconcile()
 		}
 	}
 }
 
-// plays says whether the server did its duty, as it is now, when it was last looked at.
-func (a *Agent) plays() bool {
+// isReconciled reports whether the last reconcile pass applied the current desired state.
+func (a *Agent) isReconciled() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.own &&
-		a.played == duty.Decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State()).By(a.detour, time.Now())
+	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.ownType &&
+		a.reconciled == duty.ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(a.tempSource, time.Now())
 }
 
-// seeShard takes a view of the shard. The first one is not acted upon before the keyspace's policy was read, if it can be.
-func (a *Agent) seeShard(ctx context.Context, view *topo.ShardView) {
+// updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries to read it, so that the agent does not act without the keyspace's policy.
+func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
 	if _, keyspace := a.shardView(); keyspace == nil {
-		read, cancel := context.WithTimeout(ctx, topoTime)
+		read, cancel := context.WithTimeout(ctx, topoTimeout)
 		defer cancel()
 		if keyspace, _, err := a.topo.Keyspace(read, a.cfg.Keyspace); err == nil {
-			a.seeKeyspace(keyspace)
+			a.updateKeyspace(keyspace)
 		}
 	}
 	a.mu.Lock()
 	a.view = view
 	a.mu.Unlock()
-	others := others(a.cfg.Alias, view)
-	a.lease.Peers(slices.Sorted(maps.Keys(others)))
+	others := peerTablets(a.cfg.Alias, view)
+	a.lease.SetPeers(slices.Sorted(maps.Keys(others)))
 	a.peers.Set(others)
 }
 
-// seeKeyspace takes the keyspace's record, if there is one.
-func (a *Agent) seeKeyspace(rec *topov1.Keyspace) {
+// updateKeyspace stores the keyspace record unless it is nil.
+func (a *Agent) updateKeyspace(rec *topov1.Keyspace) {
 	if rec != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -409,16 +409,16 @@ func (a *Agent) seeKeyspace(rec *topov1.Keyspace) {
 	}
 }
 
-// look asks for a look at server and topology now.
-func (a *Agent) look() {
+// triggerReconcile requests an immediate reconcile pass.
+func (a *Agent) triggerReconcile() {
 	select {
 	case a.wake <- struct{}{}:
 	default:
 	}
 }
 
-// begin waits for the operation before to end. The caller must call the returned function.
-func (a *Agent) begin(ctx context.Context) (end func(), err error) {
+// lockOperation waits for the previous operation on the server to finish. The caller must call the returned function to release the lock.
+func (a *Agent) lockOperation(ctx context.Context) (end func(), err error) {
 	select {
 	case a.op <- struct{}{}:
 		return func() { <-a.op }, nil
@@ -427,22 +427,22 @@ func (a *Agent) begin(ctx context.Context) (end func(), err error) {
 	}
 }
 
-// unheld runs an operation on a server whose receiver may run.
-func (a *Agent) unheld(ctx context.Context, f func(context.Context, *repl.Repl) error) error {
-	end, err := a.begin(ctx)
+// runUnlessReceiverHeld runs f as a serialized operation, unless StopReceiver is keeping the receiver stopped.
+func (a *Agent) runUnlessReceiverHeld(ctx context.Context, f func(context.Context, *repl.Repl) error) error {
+	end, err := a.lockOperation(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
 	rp, err := a.currentRepl()
-	if st := a.memory.State(); err != nil || st.Held(st.Term) {
+	if st := a.stateFile.State(); err != nil || st.ReceiverHeld(st.Term) {
 		return err
 	}
 	return f(ctx, rp)
 }
 
-// pause waits and says whether to go on.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false
@@ -451,7 +451,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// database is the keyspace's database on the server.
+// database returns the name of the keyspace's database on the server.
 func (a *Agent) database() string {
 	if a.cfg.DBName != "" {
 		return a.cfg.DBName
@@ -468,15 +468,15 @@ func (a *Agent) currentRepl() (*repl.Repl, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.repl == nil {
-		return nil, errors.New("the server has not answered yet")
+		return nil, errors.New("the server has not responded yet")
 	}
 	return a.repl, nil
 }
 
-// stopped notes whether the server has to stay down, and whether later agents have to know it.
-func (a *Agent) stopped(down, keep bool) error {
+// setStopped records whether the server must stay down, and whether that persists across agent restarts.
+func (a *Agent) setStopped(down, persist bool) error {
 	a.mu.Lock()
 	a.down = down
 	a.mu.Unlock()
-	return a.memory.Change(func(st *memory.State) { st.Stopped = keep })
+	return a.stateFile.Update(func(st *memory.State) { st.Stopped = persist })
 }

@@ -22,12 +22,12 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestShard takes a shard of three real servers through its life, on both families.
-func TestShard(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestShardLifecycle takes a shard of three real servers through its lifecycle, on both flavors.
+func TestShardLifecycle(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			begin := time.Now()
-			s := startShard(t, family, 3)
+			s := startShard(t, flavor, 3)
 			a, b, c := s.tablets[0], s.tablets[1], s.tablets[2]
 			for _, m := range s.tablets {
 				st := m.wait("a fenced server without a role", func(st *tabletv1.FullStatus) bool {
@@ -48,8 +48,8 @@ func TestShard(t *testing.T) {
 			}
 			for _, m := range s.tablets {
 				var left []string
-				if !m.soon(func(st *tabletv1.FullStatus) bool { left = unexplained(st); return len(left) == 0 }) {
-					t.Errorf("%s does not report %v, and does not say why", m.cfg.Alias, left)
+				if !m.eventually(func(st *tabletv1.FullStatus) bool { left = unexplainedFields(st); return len(left) == 0 }) {
+					t.Errorf("%s omits %v without a reason", m.cfg.Alias, left)
 				}
 				m.wait("two peers that answer", func(st *tabletv1.FullStatus) bool {
 					return len(st.GetPeers().GetList()) == 2 && !slices.ContainsFunc(st.GetPeers().GetList(), func(p *tabletv1.Peer) bool {
@@ -60,10 +60,10 @@ func TestShard(t *testing.T) {
 			t.Logf("shard ready after %v", time.Since(begin))
 			s.mustExec(a, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")
 
-			agentRestart(s, a)
-			planned(s, a, b, c)
-			crash(s, b, a)
-			stopStart(s, c, b)
+			checkAgentRestart(s, a)
+			checkPlannedReparent(s, a, b, c)
+			checkCrashRestart(s, b, a)
+			checkStopStart(s, c, b)
 			s.mustExec(b, "INSERT INTO t VALUES (6)")
 			for _, m := range []*member{a, c} {
 				m.wait("all rows", func(*tabletv1.FullStatus) bool { return s.count(m) == "6" })
@@ -75,8 +75,8 @@ func TestShard(t *testing.T) {
 	}
 }
 
-// unexplained lists the fields that a status lacks without saying why.
-func unexplained(st *tabletv1.FullStatus) []string {
+// unexplainedFields lists the fields that a status omits without giving a reason.
+func unexplainedFields(st *tabletv1.FullStatus) []string {
 	return slices.DeleteFunc(presence.Absent(st), func(field string) bool {
 		for part := field; ; {
 			if _, ok := st.GetUnknowns()[part]; ok {
@@ -90,71 +90,67 @@ func unexplained(st *tabletv1.FullStatus) []string {
 		}
 		return slices.Contains([]string{
 			"lease.confirmations", "lease.promised_term", "lease.promised_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", // nothing went wrong
-			"host.paused_until",         // it never stood still
-			"server.commit_blocked_for", // it does not reign
-			"redo.oldest_at",            // there is none
+			"host.paused_until",         // the host never paused
+			"server.commit_blocked_for", // not the primary
+			"redo.oldest_at",            // no redo records
 		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.reign_left"}, field) && st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
 			strings.HasPrefix(field, "replication.") && !st.GetReplication().GetConfigured() ||
 			strings.HasPrefix(field, "lag") && !st.GetReplication().GetConfigured()
 	})
 }
 
-// TestFailover kills a primary that has a commit nobody acknowledged, and promotes a replica. The commit must not have been
-// answered OK, no acknowledged one may be lost, and the former primary must not show its extra row as if it were true:
-// MariaDB cuts it off and joins, MySQL stays closed and says which transaction it is. In both cases it ends in a file.
+// TestFailover kills a primary that has an unacknowledged commit and promotes a replica. The client must not see that commit succeed, and no acknowledged commit may be lost. The former primary must not expose the errant row: MariaDB truncates its binlog and rejoins, while MySQL stays fenced and reports the GTID. Both save the transaction to a file.
 func TestFailover(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
-			answer, b, c := failed(s, a, s.tablets[1], s.tablets[2])
-			if err := <-answer; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+			commitErr, b, c := failOver(s, a, s.tablets[1], s.tablets[2])
+			if err := <-commitErr; err == nil {
+				t.Error("a commit succeeded without a semi-sync ACK")
 			}
 			for _, m := range []*member{b, c} {
 				m.wait("the acknowledged row", func(*tabletv1.FullStatus) bool { return s.count(m) == "1" })
 			}
 			a.start()
-			if family == servers.MariaDB {
+			if flavor == servers.MariaDB {
 				a.wait("the former primary to join", replicating(b, true))
 				if n := s.count(a); n != "1" {
 					t.Errorf("the former primary has %s rows", n)
 				}
-				a.wait("what was cut off to be saved", func(st *tabletv1.FullStatus) bool { return st.GetExtra().GetFiles() == 1 })
+				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetExtra().GetFiles() == 1 })
 				r, err := a.client.ListExtra(t.Context(), connect.NewRequest(&tabletv1.ListExtraRequest{}))
 				if err != nil || len(r.Msg.GetFiles()) != 1 {
 					t.Fatalf("the files: %v, %v", r, err)
 				}
-				inserted(a, r.Msg.GetFiles()[0], "2")
+				checkSavedInsert(a, r.Msg.GetFiles()[0], "2")
 				return
 			}
-			a.wait("the former primary to say what it has", func(st *tabletv1.FullStatus) bool {
+			a.wait("the former primary to report its errant transactions", func(st *tabletv1.FullStatus) bool {
 				return strings.Contains(st.GetServer().GetLastError(), "transactions that 127.0.0.1:"+strconv.Itoa(b.cfg.ServerPort)+" lacks")
 			})
 			if st := a.status(); !st.GetServer().GetOfflineMode() || !st.GetServer().GetSuperReadOnly() {
-				t.Errorf("the former primary is open: %v", st.GetServer())
+				t.Errorf("the former primary is not fenced: %v", st.GetServer())
 			}
-			inserted(a, a.saveExtra(2).GetFile(), "2")
+			checkSavedInsert(a, a.saveErrant(2).GetFile(), "2")
 			if st := a.clone(2, "rejoin", c); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
-				t.Fatalf("the copy: %v", st)
+				t.Fatalf("clone status: %v", st)
 			}
 			if err := a.install(2, "rejoin"); err != nil {
 				t.Fatal(err)
 			}
-			a.joined(b, true)
-			s.same(b, a, c)
+			a.waitJoined(b, true)
+			s.waitSameRows(b, a, c)
 		})
 	}
 }
 
-// lossless says that commits wait for one of two replicas. A primary that opened before the replicas had registered turns
-// that on when they are there.
+// lossless reports whether semi-sync is enabled with two replicas connected. A primary that was promoted before the replicas registered enables it once they connect.
 func lossless(st *tabletv1.FullStatus) bool {
 	return st.GetSemiSync().GetSourceEnabled() && st.GetSemiSync().GetClients() == 2
 }
 
-// failed stops the receivers, lets a commit wait, kills the primary, and promotes the replica that has received most, as control
-// would. It returns what the client of the commit is told, the new primary and the other replica.
-func failed(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) {
+// failOver stops the receivers, blocks a commit on its ACK, kills the primary and promotes the most advanced replica, as a control node would. It returns the result of the blocked commit, the new primary and the other replica.
+func failOver(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -164,7 +160,7 @@ func failed(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) 
 		if err != nil {
 			s.t.Fatalf("stop the receiver of %s: %v", m.cfg.Alias, err)
 		}
-		pos, err := gtid.Parse(m.server().Binary().Flavor.Family(), r.Msg.GetReceived())
+		pos, err := gtid.Parse(m.server().Binary().Flavor.Kind(), r.Msg.GetReceived())
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -177,11 +173,11 @@ func failed(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) 
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	answer := make(chan error, 1)
+	commitErr := make(chan error, 1)
 	go func() {
 		defer conn.Close()
 		_, err := conn.Exec(context.WithoutCancel(s.t.Context()), "INSERT INTO t VALUES (2)")
-		answer <- err
+		commitErr <- err
 	}()
 	a.wait("the commit to wait", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetStuckCommits() > 0 })
 	a.kill()
@@ -193,13 +189,13 @@ func failed(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) 
 		s.t.Fatalf("promote: %v", err)
 	}
 	b.wait("the new primary to open", writable)
-	c.wait("the other replica to follow the record", replicating(b, true))
+	c.wait("the other replica to replicate from the new primary", replicating(b, true))
 	s.mustExec(b, "UPDATE t SET id = 1")
-	return answer, b, c
+	return commitErr, b, c
 }
 
-// agentRestart ends the primary's agent and starts it again: the server must not notice.
-func agentRestart(s *shard, m *member) {
+// checkAgentRestart restarts the primary's agent and verifies that the server is unaffected.
+func checkAgentRestart(s *shard, m *member) {
 	s.t.Helper()
 	before := m.status()
 	c, err := s.app(m, "shop")
@@ -209,7 +205,7 @@ func agentRestart(s *shard, m *member) {
 	defer c.Close()
 	m.kill()
 	if _, err := c.Exec(s.t.Context(), "INSERT INTO t VALUES (4)"); err != nil {
-		s.t.Fatalf("a write while the agent is away: %v", err)
+		s.t.Fatalf("write while the agent is down: %v", err)
 	}
 	m.start()
 	after := m.wait("the new agent to find its role", func(st *tabletv1.FullStatus) bool { return writable(st) && st.Fenced != nil && !st.GetFenced() })
@@ -221,8 +217,8 @@ func agentRestart(s *shard, m *member) {
 	}
 }
 
-// planned moves the reign from one tablet to another as control does.
-func planned(s *shard, from, to, third *member) {
+// checkPlannedReparent performs a planned reparent as a control node does.
+func checkPlannedReparent(s *shard, from, to, third *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -232,11 +228,11 @@ func planned(s *shard, from, to, third *member) {
 	}
 	if c, err := s.app(from, "shop"); err == nil {
 		if _, err := c.Exec(ctx, "INSERT INTO t VALUES (100)"); err == nil {
-			s.t.Error("a demoted server takes a write")
+			s.t.Error("a demoted server accepted a write")
 		}
 		c.Close()
 	}
-	// A demotion outlives the agent.
+	// A demotion survives an agent restart.
 	from.kill()
 	from.start()
 	from.wait("the agent to be back", func(st *tabletv1.FullStatus) bool {
@@ -262,7 +258,7 @@ func planned(s *shard, from, to, third *member) {
 		}
 		m.wait("replication from the new primary", replicating(to, true))
 	}
-	st := to.wait("the new primary to open and to forget its source", func(st *tabletv1.FullStatus) bool {
+	st := to.wait("the new primary to become writable and reset replication", func(st *tabletv1.FullStatus) bool {
 		return writable(st) && !st.GetReplication().GetConfigured()
 	})
 	if st.GetReignTerm() != 2 {
@@ -273,8 +269,8 @@ func planned(s *shard, from, to, third *member) {
 	}
 }
 
-// crash kills the primary's server: its agent starts it again and it reigns on.
-func crash(s *shard, m, replica *member) {
+// checkCrashRestart kills the primary's server and verifies that the agent restarts it as primary.
+func checkCrashRestart(s *shard, m, replica *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -289,20 +285,20 @@ func crash(s *shard, m, replica *member) {
 	if err := m.server().Kill(); err != nil {
 		s.t.Fatal(err)
 	}
-	// Its agent starts it again at once, and tells of its death all the same.
-	for told := false; !told; {
+	// The agent restarts the server immediately but must still report the exit.
+	for reported := false; !reported; {
 		if !stream.Receive() {
-			s.t.Fatalf("the death of the server is not told: %v", stream.Err())
+			s.t.Fatalf("the server's exit was not reported: %v", stream.Err())
 		}
 		sv := stream.Msg().GetStatus().GetServer()
-		told = sv.Running != nil && !sv.GetRunning() && sv.Responding != nil && !sv.GetResponding()
+		reported = sv.Running != nil && !sv.GetRunning() && sv.Responding != nil && !sv.GetResponding()
 	}
 	m.wait("the server to be back and open", writable)
 	replica.wait("replication to be back", replicating(m, true))
 }
 
-// stopStart stops a replica's server, which must stay down, and starts it again.
-func stopStart(s *shard, m, primary *member) {
+// checkStopStart stops a replica's server, which must stay down, and starts it again.
+func checkStopStart(s *shard, m, primary *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -321,12 +317,11 @@ func stopStart(s *shard, m, primary *member) {
 	m.wait("replication to be back", replicating(primary, true))
 }
 
-// TestRestartedBeforeApplied: a replica that was chosen to reign, and whose server is restarted before it has applied what it had received, opens with all of
-// it, or not at all: MariaDB forgets what it had received, and nobody else may have it.
+// TestRestartedBeforeApplied restarts the promotion candidate before it has applied its relay log. It must become writable with all received transactions or not at all. MariaDB discards the relay log at a restart, and no other server may have those transactions.
 func TestRestartedBeforeApplied(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b := s.tablets[1]
 			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
 			ctx := t.Context()
@@ -335,11 +330,11 @@ func TestRestartedBeforeApplied(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer lock.Close()
-			if err := errors.Join(exec(ctx, lock, "BEGIN"), exec(ctx, lock, "SELECT * FROM shop.t")); err != nil { // its definition stays as it is
+			if err := errors.Join(exec(ctx, lock, "BEGIN"), exec(ctx, lock, "SELECT * FROM shop.t")); err != nil { // holds a metadata lock
 				t.Fatal(err)
 			}
 			s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)")
-			positions := b.server().Binary().Flavor.Family()
+			positions := b.server().Binary().Flavor.Kind()
 			written, err := gtid.Parse(positions, a.wait("its position", writable).GetServer().GetExecuted())
 			if err != nil {
 				t.Fatal(err)
@@ -358,27 +353,27 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			}
 			b.wait("its server to be back", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
 			s.setPrimary(2, b.cfg.Alias)
-			if family != servers.MariaDB {
+			if flavor != servers.MariaDB {
 				b.wait("it to open", writable)
 				if n := s.count(b); n != "2" {
 					t.Errorf("it opened with %s rows", n)
 				}
 				return
 			}
-			b.wait("it to say what it lacks", func(st *tabletv1.FullStatus) bool {
+			b.wait("the missing transactions to be reported", func(st *tabletv1.FullStatus) bool {
 				return strings.Contains(st.GetServer().GetLastError(), "restarted before it had applied") && !writable(st)
 			})
 			d, err := b.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
 			if err != nil || !strings.Contains(d.Msg.GetPosition(), stopped.Msg.GetReceived()) {
-				t.Errorf("its reign ends at %v, %v; it had received %s", d, err, stopped.Msg.GetReceived())
+				t.Errorf("Demote returned %v, %v; received position was %s", d, err, stopped.Msg.GetReceived())
 			}
 			if _, err := b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
-				t.Errorf("it reigns on: %v", err)
+				t.Errorf("UndoDemote was not rejected: %v", err)
 			}
 			if _, err := b.client.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{LoseReceived: proto.Bool(true)})); err != nil {
 				t.Fatal(err)
 			}
-			b.wait("it to open without the rest", writable)
+			b.wait("the server to become writable without the lost transactions", writable)
 			if err := b.server().Kill(); err != nil {
 				t.Fatal(err)
 			}
@@ -388,20 +383,19 @@ func TestRestartedBeforeApplied(t *testing.T) {
 	}
 }
 
-// TestLockedSuccessor: a new primary whose applier waits for somebody's lock says so, nobody is advised to throw the former one away, and all
-// heals when the lock is gone.
-func TestLockedSuccessor(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestPromotionBlockedByTableLock verifies that a new primary reports an applier that is blocked on a table lock, that the former primary does not advise a rebuild, and that the shard recovers once the lock is released.
+func TestPromotionBlockedByTableLock(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, ctx := s.tablets[1], t.Context()
 			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
 			err := b.dba(s.creds).Session(ctx, func(lock *dba.Conn) error {
 				if err := lock.Exec(ctx, "LOCK TABLES shop.t READ"); err != nil {
 					return err
 				}
-				s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)") // no applier begins the second beside the first
+				s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)") // the INSERT cannot be applied in parallel with the DDL
 				ended, err := a.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
 				if err != nil {
 					return err
@@ -410,24 +404,24 @@ func TestLockedSuccessor(t *testing.T) {
 					return st.GetReplication().GetReceived() == ended.Msg.GetPosition()
 				})
 				s.setPrimary(2, b.cfg.Alias)
-				b.wait("it to say what it waits for", func(st *tabletv1.FullStatus) bool {
-					return st.GetReplication().GetApplierBlocked() && strings.Contains(st.GetFenceReason(), "not through yet")
+				b.wait("the blocked applier to be reported", func(st *tabletv1.FullStatus) bool {
+					return st.GetReplication().GetApplierBlocked() && strings.Contains(st.GetFenceReason(), "still applying")
 				})
-				st := a.wait("it to say why it does not follow", func(st *tabletv1.FullStatus) bool { return strings.Contains(st.GetServer().GetLastError(), "refused") })
-				if why := st.GetServer().GetLastError(); !strings.Contains(why, "nothing is to be done here") {
-					t.Errorf("the former primary says: %s", why)
+				st := a.wait("the former primary to report why it does not replicate", func(st *tabletv1.FullStatus) bool { return strings.Contains(st.GetServer().GetLastError(), "refused") })
+				if why := st.GetServer().GetLastError(); !strings.Contains(why, "no action is needed") {
+					t.Errorf("the former primary reports: %s", why)
 				}
-				soon, cancel := context.WithTimeout(ctx, 15*time.Second) // half of what an attempt to open may take
+				shortCtx, cancel := context.WithTimeout(ctx, 15*time.Second) // half of convergeTimeout
 				defer cancel()
-				next, err := b.client.Demote(soon, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
+				next, err := b.client.Demote(shortCtx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
 				if err != nil || next.Msg.GetPosition() != ended.Msg.GetPosition() {
-					t.Errorf("its reign ends at %v, %v; it has received %s", next, err, ended.Msg.GetPosition())
+					t.Errorf("Demote returned %v, %v; received position is %s", next, err, ended.Msg.GetPosition())
 				}
 				if err := lock.Exec(ctx, "UNLOCK TABLES"); err != nil {
 					return err
 				}
 				_, err = b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)}))
-				if connect.CodeOf(err) == connect.CodeDeadlineExceeded { // the agent goes on
+				if connect.CodeOf(err) == connect.CodeDeadlineExceeded { // the agent keeps retrying
 					return nil
 				}
 				return err
@@ -439,7 +433,7 @@ func TestLockedSuccessor(t *testing.T) {
 			if n := s.count(b); n != "2" {
 				t.Errorf("it opened with %s rows", n)
 			}
-			a.wait("it to follow", replicating(b, true))
+			a.wait("the former primary to replicate", replicating(b, true))
 		})
 	}
 }

@@ -26,14 +26,14 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// shard is a shard of real servers with agents in this process, over a topology in memory.
+// shard is a test shard with real servers, in-process agents and an in-memory topology.
 type shard struct {
 	t       *testing.T
 	store   *mem.Store
 	topo    *topo.Topo
 	creds   credentials.Credentials
 	tablets []*member
-	// dir holds the tablets, credentials is the file, binary the server's program.
+	// dir holds the tablet directories. credentials and binary are the paths of the credentials file and the server binary.
 	dir, credentials, binary string
 }
 
@@ -47,7 +47,7 @@ type member struct {
 	client tabletv1connect.TabletServiceClient
 }
 
-func startShard(t *testing.T, family string, n int) *shard {
+func startShard(t *testing.T, flavor string, n int) *shard {
 	t.Helper()
 	s := &shard{t: t, store: mem.New(), creds: credentials.Generate()}
 	s.topo = topo.New(s.store)
@@ -56,7 +56,7 @@ func startShard(t *testing.T, family string, n int) *shard {
 	if err := s.creds.Save(file); err != nil {
 		t.Fatal(err)
 	}
-	s.dir, s.credentials, s.binary = dir, file, servers.Binary(t, family)
+	s.dir, s.credentials, s.binary = dir, file, servers.Binary(t, flavor)
 	for i := range n {
 		m := s.add(i)
 		m.start()
@@ -70,10 +70,10 @@ func startShard(t *testing.T, family string, n int) *shard {
 	return s
 }
 
-// startReign is a shard of three whose first tablet, which it returns, reigns with two ackers and has executed the statements.
-func startReign(t *testing.T, family string, statements ...string) (*shard, *member) {
+// startShardWithPrimary starts a shard of three tablets, makes the first one primary with two semi-sync replicas, and runs the statements on it. It returns the shard and the primary.
+func startShardWithPrimary(t *testing.T, flavor string, statements ...string) (*shard, *member) {
 	t.Helper()
-	s := startShard(t, family, 3)
+	s := startShard(t, flavor, 3)
 	a := s.tablets[0]
 	s.setPrimary(1, a.cfg.Alias)
 	a.wait("the primary to open", writable)
@@ -82,7 +82,7 @@ func startReign(t *testing.T, family string, statements ...string) (*shard, *mem
 	return s, a
 }
 
-// add makes a tablet, without starting it.
+// add creates a tablet without starting it.
 func (s *shard) add(i int) *member {
 	t := s.t
 	cfg := DefaultConfig()
@@ -100,10 +100,10 @@ func (m *member) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop, m.done = cancel, make(chan error, 1)
 	log := slog.New(slog.NewTextHandler(testWriter{m.t}, &slog.HandlerOptions{Level: slog.LevelInfo}))
-	go func() { m.done <- RunWith(ctx, m.cfg, log, Parts{Store: m.store}) }()
+	go func() { m.done <- RunWith(ctx, m.cfg, log, Deps{Store: m.store}) }()
 }
 
-// kill ends the agent, and not its server.
+// kill stops the agent and leaves its server running.
 func (m *member) kill() {
 	if m.stop == nil {
 		return
@@ -143,7 +143,7 @@ func (s *shard) setPrimary(term uint64, primary string) {
 	if term == 1 {
 		for _, m := range s.tablets {
 			if m.cfg.Alias == primary {
-				m.wait("the server that is to reign", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
+				m.wait("the future primary to respond", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
 			}
 		}
 		if err := s.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
@@ -175,18 +175,18 @@ func (m *member) status() *tabletv1.FullStatus {
 // wait watches a tablet's status until it satisfies cond.
 func (m *member) wait(what string, cond func(*tabletv1.FullStatus) bool) *tabletv1.FullStatus {
 	m.t.Helper()
-	last, ok := m.watch(cond, patience)
+	last, ok := m.watch(cond, waitTimeout)
 	if !ok {
 		m.t.Fatalf("%s: waited for: %s\nlast status: %v", m.cfg.Alias, what, last)
 	}
 	return last
 }
 
-// patience bounds each wait for something that must happen: three servers of MySQL that are made at once take a busy machine a minute.
-const patience = 3 * time.Minute
+// waitTimeout bounds each wait for an expected condition. Initializing three MySQL servers at once takes a minute on a busy machine.
+const waitTimeout = 3 * time.Minute
 
-// soon says whether the status satisfies cond within half a minute.
-func (m *member) soon(cond func(*tabletv1.FullStatus) bool) bool {
+// eventually reports whether the status satisfies cond within 30 seconds.
+func (m *member) eventually(cond func(*tabletv1.FullStatus) bool) bool {
 	_, ok := m.watch(cond, 30*time.Second)
 	return ok
 }

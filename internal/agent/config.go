@@ -1,8 +1,6 @@
-// Package agent is the role `tablet`: it stands beside one MySQL or MariaDB server, keeps it running, gives it the role that
-// the topology says, reports what it sees at first hand, and does what control nodes ask of it.
+// Package agent implements the `tablet` role. An agent runs next to one MySQL or MariaDB server. It keeps the server running, applies the role assigned in the topology, reports the server's status and serves RPCs from control nodes.
 //
-// It is not in the path of data: it may be killed and restarted at any time without a healthy server noticing. It does
-// not decide who reigns, and it never opens a server to writes that is not the primary of the newest term it knows.
+// The agent is not in the query path: it can be killed and restarted at any time without affecting a healthy server. It does not choose the primary, and it makes its server writable only if the tablet is primary in the newest term that the agent knows.
 package agent
 
 import (
@@ -19,67 +17,65 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// Config is all that an agent is told at its start. Make one with DefaultConfig.
+// Config is the agent's startup configuration. Start from DefaultConfig.
 type Config struct {
-	// Alias is the tablet's name, CELL-UID. The number also becomes the server's id and so must be unique in the cluster.
+	// Alias is the tablet's name, CELL-UID. The UID also becomes the server_id, so it must be unique in the cluster.
 	Alias string
-	// Keyspace and Shard are where the tablet belongs.
+	// Keyspace and Shard identify the shard that the tablet belongs to.
 	Keyspace, Shard string
 	// Type is the type to register with if the topology has no record of the tablet yet: replica, rdonly, spare, drained.
 	Type string
 	// Dir holds the server and the agent's own files.
 	Dir string
-	// Listen is where the agent's service, /healthz and /metrics are served: HOST:PORT.
+	// Listen is the HOST:PORT on which the agent serves RPCs, /healthz and /metrics.
 	Listen string
-	// Host is the name or address under which others reach agent and server.
+	// Host is the advertised host name or address of the agent and its server.
 	Host string
 
-	// Etcd lists the endpoints of the topology; Prefix is the cluster's, empty for the usual one.
+	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix, or empty for the default.
 	Etcd   []string
 	Prefix string
-	// Credentials is the file with the accounts on the servers.
+	// Credentials is the path of the file that defines the database accounts.
 	Credentials string
 
-	// ServerBinary is mysqld or mariadbd, with an absolute path. Empty with Adopt.
+	// ServerBinary is the absolute path of mysqld or mariadbd. It must be empty if Adopt is set.
 	ServerBinary string
 	// ServerPort and ServerBind are where the server listens.
 	ServerPort int
 	ServerBind string
-	// BufferPoolBytes is the server's InnoDB buffer pool.
+	// BufferPoolBytes is the size of the InnoDB buffer pool.
 	BufferPoolBytes int64
 	// PerformanceSchema turns the server's performance schema on; it costs about 100 MB on MySQL.
 	PerformanceSchema bool
-	// ServerOptions are lines for the server's options file; they win over the agent's own.
+	// ServerOptions are additional lines for the server's option file. They override the agent's settings.
 	ServerOptions []string
-	// Adopt looks after a server that somebody else starts and stops: the path of its socket, or HOST:PORT. Pelorus' dba
-	// account must exist on it.
+	// Adopt is the socket path or HOST:PORT of a server that is started and stopped externally. The Pelorus DBA account must already exist on it.
 	Adopt string
 
-	// DBName is the keyspace's database; empty for what the keyspace's record says, else the keyspace's name.
+	// DBName is the keyspace's database. It defaults to the name in the keyspace record, and then to the keyspace name.
 	DBName string
-	// HeartbeatInterval is how often a primary writes its heartbeat row, StatusInterval how often the status is read.
+	// HeartbeatInterval is how often a primary writes its heartbeat row. StatusInterval is how often the agent polls the server's status.
 	HeartbeatInterval, StatusInterval time.Duration
-	// KeepInterval is how often the agent compares its server with its duty though nothing has happened that it knows of.
-	KeepInterval time.Duration
-	// Lease is how long the lease of a primary's reign lives after its last renewal; the server is fenced before it is over.
+	// ReconcileInterval is how often the agent reconciles the server with its desired state when no event triggers a pass.
+	ReconcileInterval time.Duration
+	// Lease is the TTL of the primary's lease. The agent fences the server before the lease expires.
 	Lease time.Duration
-	// MinFreeBytes is how little free space makes the agent say that it is not healthy.
+	// MinFreeBytes is the free disk space below which the agent reports itself unhealthy.
 	MinFreeBytes uint64
-	// HideStatusFields names fields of the status, by number, that the agent keeps to itself as if it were of a release that does
-	// not know them: "11,12.4". For tests.
+	// HideStatusFields lists status fields to omit, by field number, such as "11,12.4". Tests use it to imitate an older release.
 	HideStatusFields string
 }
 
-// DefaultConfig returns the configuration with all that has a sensible default.
+// DefaultConfig returns a configuration filled with default values.
 func DefaultConfig() Config {
 	return Config{
 		Type: "replica", Listen: "127.0.0.1:15100", Host: "127.0.0.1",
 		ServerPort: 16000, ServerBind: "127.0.0.1", BufferPoolBytes: 128 << 20,
-		Lease: reign.Lease, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond, KeepInterval: time.Second, MinFreeBytes: 256 << 20,
+		Lease: reign.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond, ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
 	}
 }
 
-// Validate says what is wrong with the configuration; all of it at once.
+// Validate checks the configuration and returns all problems as one joined error.
 func (c *Config) Validate() error {
 	var errs []error
 	bad := func(wrong bool, format string, args ...any) {
@@ -104,24 +100,24 @@ func (c *Config) Validate() error {
 	bad(!filepath.IsAbs(c.Dir), "directory %q must be an absolute path", c.Dir)
 	_, _, err = net.SplitHostPort(c.Listen)
 	bad(err != nil, "listen address %q must be HOST:PORT", c.Listen)
-	bad(c.Host == "", "host must not be empty: it is the name under which others reach this tablet")
-	bad(len(c.Etcd) == 0, "at least one etcd endpoint is needed")
-	bad(c.Credentials == "", "the credentials file is needed")
+	bad(c.Host == "", "host is required: other nodes use it to reach this tablet")
+	bad(len(c.Etcd) == 0, "at least one etcd endpoint is required")
+	bad(c.Credentials == "", "a credentials file is required")
 	if c.Adopt == "" {
-		bad(!filepath.IsAbs(c.ServerBinary), "server binary %q must be an absolute path, or a running server be adopted", c.ServerBinary)
+		bad(!filepath.IsAbs(c.ServerBinary), "server binary %q must be an absolute path unless a running server is adopted", c.ServerBinary)
 		bad(c.ServerPort < 1 || c.ServerPort > 65535, "server port %d is not between 1 and 65535", c.ServerPort)
 		bad(net.ParseIP(c.ServerBind) == nil, "server bind address %q is not an IP address", c.ServerBind)
 	} else {
-		bad(c.ServerBinary != "", "a server is either adopted or started by the agent, not both")
+		bad(c.ServerBinary != "", "cannot both adopt a running server and specify a server binary")
 	}
 	bad(c.HeartbeatInterval < 100*time.Millisecond || c.HeartbeatInterval > time.Minute, "heartbeat interval %v is not between 100ms and 1m", c.HeartbeatInterval)
 	bad(c.StatusInterval < 50*time.Millisecond || c.StatusInterval > 500*time.Millisecond, "status interval %v is not between 50ms and 500ms", c.StatusInterval)
-	bad(c.KeepInterval < 100*time.Millisecond || c.KeepInterval > time.Hour, "keep interval %v is not between 100ms and 1h", c.KeepInterval)
+	bad(c.ReconcileInterval < 100*time.Millisecond || c.ReconcileInterval > time.Hour, "reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
 	bad(c.Lease < topo.MinLockTTL || c.Lease > time.Minute || c.Lease%time.Second != 0, "lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
 	return errors.Join(errs...)
 }
 
-// ParseType reads the name of a type that a tablet may register with.
+// ParseType parses the name of a type that a tablet may register with.
 func ParseType(name string) (topov1.TabletType, error) {
 	switch name {
 	case "replica":
@@ -133,5 +129,5 @@ func ParseType(name string) (topov1.TabletType, error) {
 	case "drained":
 		return topov1.TabletType_TABLET_TYPE_DRAINED, nil
 	}
-	return topov1.TabletType_TABLET_TYPE_UNSPECIFIED, fmt.Errorf("no tablet type %q that a tablet may register with", name)
+	return topov1.TabletType_TABLET_TYPE_UNSPECIFIED, fmt.Errorf("cannot register a tablet with type %q", name)
 }

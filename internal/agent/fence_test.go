@@ -9,11 +9,11 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestFenceFailed: who wanted a server closed hears whether it was open, also if that has failed in the middle.
-func TestFenceFailed(t *testing.T) {
+// TestFenceErrorReportsWasOpen verifies that the caller learns whether the server was writable even if fencing fails partway.
+func TestFenceErrorReportsWasOpen(t *testing.T) {
 	for _, open := range []bool{true, false} {
 		var failed *connect.Error
-		if err := fenceFailed(errors.New("the server went away"), open); !errors.As(err, &failed) || len(failed.Details()) != 1 || failed.Code() != connect.CodeUnavailable {
+		if err := fenceError(errors.New("the server went away"), open); !errors.As(err, &failed) || len(failed.Details()) != 1 || failed.Code() != connect.CodeUnavailable {
 			t.Fatalf("got %v", err)
 		}
 		v, err := failed.Details()[0].Value()

@@ -13,33 +13,33 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 )
 
-// headerTime bounds how long a client may take to send a request's header.
-const headerTime = 10 * time.Second
+// readHeaderTimeout bounds how long a client may take to send a request's header.
+const readHeaderTimeout = 10 * time.Second
 
-// serve answers the agent's service, /healthz and /metrics until ctx ends.
+// serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}))
-	mux.Handle(a.mover.Handler())
+	mux.Handle(a.streamer.Handler())
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	srv := &http.Server{
-		Handler: mux, Protocols: protocols, ReadHeaderTimeout: headerTime,
+		Handler: mux, Protocols: protocols, ReadHeaderTimeout: readHeaderTimeout,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	stop := context.AfterFunc(ctx, func() { srv.Close() })
 	defer stop()
 	a.log.Info("agent_listening", "addr", l.Addr().String())
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve the agent's service: %w", err)
+		return fmt.Errorf("serve agent RPCs: %w", err)
 	}
 	return nil
 }
 
-// healthz says ready only when the server plays the role that the topology gives it.
+// healthz reports success only if the server has its assigned role and enough free disk space.
 func (a *Agent) healthz(w http.ResponseWriter, _ *http.Request) {
 	a.mu.Lock()
 	ready, why := a.ready, a.lastError

@@ -17,22 +17,21 @@ import (
 )
 
 const (
-	// startTime bounds one start: a crash recovery of a large server takes minutes.
-	startTime = 15 * time.Minute
-	// convergeTime bounds one attempt to give the server its role.
-	convergeTime = 30 * time.Second
-	// stopTime bounds an orderly end of the server before it is killed: it writes to the disk what it has changed in memory, which may be
-	// gigabytes. A primary gets reignStopTime, because until it has ended nobody takes its place.
-	stopTime, reignStopTime, fastStopTime = 5 * time.Minute, 30 * time.Second, 10 * time.Second
+	// startTimeout bounds one server start. Crash recovery of a large server takes minutes.
+	startTimeout = 15 * time.Minute
+	// convergeTimeout bounds one attempt to give the server its role.
+	convergeTimeout = 30 * time.Second
+	// stopTimeout bounds a clean shutdown, which may flush gigabytes of dirty pages, before the server is killed. A primary gets the shorter primaryStopTimeout because it is not replaced until it has exited.
+	stopTimeout, primaryStopTimeout, fastStopTimeout = 5 * time.Minute, 30 * time.Second, 10 * time.Second
 )
 
-// keep compares the server with its duty, at each change and each KeepInterval, until ctx ends.
-func (a *Agent) keep(ctx context.Context) {
-	var r mysqld.Restarts
-	ticker := time.NewTicker(a.cfg.KeepInterval)
+// reconcileLoop reconciles the server with its desired state on every change and every ReconcileInterval, until ctx is done.
+func (a *Agent) reconcileLoop(ctx context.Context) {
+	var r mysqld.RestartBackoff
+	ticker := time.NewTicker(a.cfg.ReconcileInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		a.note(ctx, a.keepOnce(ctx, &r))
+		a.recordReconcileResult(ctx, a.reconcileOnce(ctx, &r))
 		select {
 		case <-ctx.Done():
 		case <-a.wake:
@@ -41,8 +40,8 @@ func (a *Agent) keep(ctx context.Context) {
 	}
 }
 
-// note keeps the last error for the status, and logs it when it changes.
-func (a *Agent) note(ctx context.Context, err error) {
+// recordReconcileResult stores the latest error for the status and logs it when it changes.
+func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -53,89 +52,88 @@ func (a *Agent) note(ctx context.Context, err error) {
 	a.mu.Unlock()
 	if changed && ctx.Err() == nil {
 		if err != nil {
-			a.log.Warn("the server does not play its role", "error", err)
+			a.log.Warn("server is not in its desired state", "error", err)
 		} else {
-			a.log.Info("the server plays its role")
+			a.log.Info("server is in its desired state")
 		}
 	}
 }
 
-func (a *Agent) keepOnce(ctx context.Context, r *mysqld.Restarts) error {
-	end, err := a.begin(ctx)
+func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) error {
+	end, err := a.lockOperation(ctx)
 	if err != nil {
 		return err
 	}
 	defer end()
-	a.goOn(ctx)
+	a.resumeAfterAbandonedReparent(ctx)
 	a.mu.Lock()
-	remembered := a.memory.State()
-	d := duty.Decide(a.cfg.Alias, a.view, a.keyspace, remembered).By(a.detour, time.Now())
-	stopped, lord := remembered.Stopped || a.down, memory.Lord(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
+	state := a.stateFile.State()
+	d := duty.ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, state).WithTempSource(a.tempSource, time.Now())
+	stopped, primaryID := state.Stopped || a.down, memory.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
 	a.primary = d.Primary
 	a.mu.Unlock()
 	if stopped {
-		if a.serverDown() { // until then somebody may be in
-			a.lease.Retire()
+		if a.serverDown() { // clients may be connected until it exits
+			a.lease.Resign()
 		}
 		a.setReady(false)
-		return a.memory.Remind(d.Term, lord)
+		return a.stateFile.TryRecordTerm(d.Term, primaryID)
 	}
-	if d.Task == duty.Fence && a.demoting.Load() > 0 {
+	if d.Role == duty.RoleFenced && a.demoting.Load() > 0 {
 		return nil
 	}
-	if d.Primary != a.cfg.Alias && d.Task != duty.Hold {
-		a.lease.Retire()
+	if d.Primary != a.cfg.Alias && d.Role != duty.RoleUnknown {
+		a.lease.Resign()
 	}
-	learnt := make(chan error, 1) // the server need not wait for the disk
-	go func() { learnt <- a.memory.Remind(d.Term, lord) }()
-	err = a.play(ctx, d, r)
-	if err = errors.Join(err, <-learnt); err == nil {
+	persisted := make(chan error, 1) // persist concurrently so the disk does not delay the role change
+	go func() { persisted <- a.stateFile.TryRecordTerm(d.Term, primaryID) }()
+	err = a.applyDesiredState(ctx, d, r)
+	if err = errors.Join(err, <-persisted); err == nil {
 		a.mu.Lock()
-		a.played = d
+		a.reconciled = d
 		a.mu.Unlock()
 	}
 	return err
 }
 
-// play brings the server to its duty.
-func (a *Agent) play(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
-	if err := a.arrange(ctx, d); err != nil {
+// applyDesiredState starts and bootstraps the server if necessary, and applies its role.
+func (a *Agent) applyDesiredState(ctx context.Context, d duty.DesiredState, r *mysqld.RestartBackoff) error {
+	if err := a.advanceClone(ctx, d); err != nil {
 		return err
 	}
 	if err := a.ensureServer(ctx, d, r); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, convergeTime)
+	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
 	if err := a.ensureSetup(ctx); err != nil {
 		return err
 	}
-	if err := a.converge(ctx, d); err != nil || a.srv == nil || a.srv.Initialised() {
+	if err := a.converge(ctx, d); err != nil || a.srv == nil || a.srv.Initialized() {
 		return err
 	}
-	return fmt.Errorf("the data directory %s was deleted, and the server goes on only until it ends: choose another primary if it reigns, then pelorus tablet clone %s",
+	return fmt.Errorf("data directory %s was deleted and the server will not survive a restart; reparent if it is the primary, then run \"pelorus tablet clone %s\"",
 		a.srv.DataDir(), a.cfg.Alias)
 }
 
-// ensureServer starts the server if it does not run. Without knowing its role a server is not started, because that
-// decides how MariaDB recovers, and whether one without data may begin anew.
-func (a *Agent) ensureServer(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
+// ensureServer starts the server if it is not running. The role must be known first, because it determines how MariaDB performs crash recovery and whether a missing data directory may be initialized.
+func (a *Agent) ensureServer(ctx context.Context, d duty.DesiredState, r *mysqld.RestartBackoff) error {
 	if a.srv == nil {
 		return nil
 	}
-	// A process that is there and does not answer yet shows in the first question that it is asked.
+	// If the process exists but does not respond yet, the first query reports that.
 	if running, err := r.Running(a.srv); running {
-		if err == nil && a.srv.Ending() { // it was told to start again meanwhile
-			err = errors.New("the server is still shutting down; it is started again when it has ended")
+		if err == nil && a.srv.ShuttingDown() { // a start was requested during the shutdown
+			err = errors.New("the server is still shutting down; it will be restarted after it exits")
 		}
 		return err
 	}
-	if d.Task == duty.Hold {
-		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Why)
+	if d.Role == duty.RoleUnknown {
+		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)
 	}
-	if !r.Due(time.Now(), d.Task == duty.Reign && d.SemiSync) {
-		err := fmt.Errorf("the server is down; it is started again at %s", r.Next().Format(time.TimeOnly))
-		if why := r.Why(); why != "" {
+	if !r.Due(time.Now(), d.Role == duty.RolePrimary && d.SemiSync) {
+		err := fmt.Errorf("the server is down; the next start attempt is at %s", r.Next().Format(time.TimeOnly))
+		if why := r.LastError(); why != "" {
 			err = fmt.Errorf("%w; the last start failed: %s", err, why)
 		}
 		return err
@@ -143,111 +141,109 @@ func (a *Agent) ensureServer(ctx context.Context, d duty.Duty, r *mysqld.Restart
 	return a.startServer(ctx, d, r)
 }
 
-func (a *Agent) startServer(ctx context.Context, d duty.Duty, r *mysqld.Restarts) error {
-	ctx, cancel := context.WithTimeout(ctx, startTime)
+func (a *Agent) startServer(ctx context.Context, d duty.DesiredState, r *mysqld.RestartBackoff) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	begin := time.Now()
-	r.Tried(begin)
+	r.RecordAttempt(begin)
 	role := mysqld.RoleReplica
-	if d.Task == duty.Reign || (d.Task == duty.Fence && d.Primary == a.cfg.Alias) {
+	if d.Role == duty.RolePrimary || (d.Role == duty.RoleFenced && d.Primary == a.cfg.Alias) {
 		role = mysqld.RolePrimary
 	}
-	upgraded, err := a.srv.Renew(ctx)
+	upgraded, err := a.srv.RefreshBinary(ctx)
 	if err == nil {
-		err = a.initialise(ctx, d, role)
+		err = a.initDataDir(ctx, d, role)
 	}
 	if err != nil {
-		r.Failed(err)
+		r.RecordResult(err)
 		return err
 	}
 	if upgraded {
-		a.tellVersion(ctx)
+		a.publishServerVersion(ctx)
 	}
-	// The agent may have begun after the upgrade, beside the server of before.
+	// The agent may have started after the binary was upgraded, while the old server was still running.
 	if rp, err := a.currentRepl(); err == nil && rp.Flavor().Version() != a.srv.Binary().Flavor.Version() {
-		a.forgetServer()
+		a.resetServerCache()
 	}
 	if role == mysqld.RoleReplica {
-		if err := a.rejoin.Keep(); err != nil {
-			r.Failed(err)
+		if err := a.rejoin.PreserveBinlogs(); err != nil {
+			r.RecordResult(err)
 			return err
 		}
 	}
-	a.vitals.SetStarting(true)
+	a.hostMonitor.SetStarting(true)
 	started, err := a.srv.Start(ctx, mysqld.StartOptions{Role: role})
-	a.vitals.SetStarting(false)
-	r.Failed(err)
+	a.hostMonitor.SetStarting(false)
+	r.RecordResult(err)
 	if err != nil {
 		return a.rejoin.StartFailed(err)
 	}
-	a.db.Forget()
-	a.door.Forget()
+	a.db.Reset()
+	a.accountLock.Invalidate()
 	if started {
 		a.log.Info("server_started", "took", time.Since(begin).Round(time.Millisecond), "version", a.srv.Binary().Version)
 	}
 	return nil
 }
 
-// tellVersion corrects the server's version in the tablet's record: it was another one when the agent registered.
-func (a *Agent) tellVersion(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, topoTime)
+// publishServerVersion updates the server version in the tablet record after the binary has changed since registration.
+func (a *Agent) publishServerVersion(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
 	defer cancel()
 	version := a.srv.Binary().Version
 	err := a.topo.UpdateTablet(ctx, a.cfg.Alias, func(rec *topov1.Tablet) error { rec.ServerVersion = &version; return nil })
 	if err != nil {
-		a.log.Warn("the tablet's record has the version of its server before the upgrade", "error", err, "next", "the next agent corrects it")
+		a.log.Warn("failed to update the server version in the tablet record after an upgrade", "error", err, "next", "the record is updated when the agent restarts")
 	}
 }
 
-// initialise makes the server's data directory if there is none, for a server that then has to be set up. A primary had one when it was
-// chosen: if that is gone, an empty server must not reign in its place. A replica may have acknowledged commits with the one before.
-func (a *Agent) initialise(ctx context.Context, d duty.Duty, role mysqld.Role) error {
-	if a.srv.Initialised() {
+// initDataDir creates the data directory if it is missing. The server must be bootstrapped afterward. It fails for a primary, because an empty server must not serve in place of the one that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is persisted first.
+func (a *Agent) initDataDir(ctx context.Context, d duty.DesiredState, role mysqld.Role) error {
+	if a.srv.Initialized() {
 		return nil
 	}
 	if role == mysqld.RolePrimary {
-		return fmt.Errorf("the data directory %s of the shard's primary is gone: put it back, or let another tablet reign: pelorus reparent emergency", a.srv.DataDir())
+		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with \"pelorus reparent emergency\"", a.srv.DataDir())
 	}
-	if newcomer := a.isNewcomer(ctx); d.Primary != "" && !newcomer {
-		if err := errors.Join(a.memory.Learn(d.Term, ""), repl.LosesData(a.memory), a.memory.Change(func(s *memory.State) { s.Emptied = true })); err != nil {
+	if isNew := a.isNewTablet(ctx); d.Primary != "" && !isNew {
+		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile), a.stateFile.Update(func(s *memory.State) { s.DataLost = true })); err != nil {
 			return err
 		}
 	}
-	a.forgetServer()
-	return a.srv.Initialise(ctx)
+	a.resetServerCache()
+	return a.srv.Initialize(ctx)
 }
 
-// isNewcomer says, once, that the tablet had neither a record nor data when this agent began.
-func (a *Agent) isNewcomer(ctx context.Context) bool {
+// isNewTablet reports whether the tablet had neither a record nor data when this agent started. It returns true at most once.
+func (a *Agent) isNewTablet(ctx context.Context) bool {
 	select {
-	case is := <-a.newcomer:
+	case is := <-a.newTablet:
 		return is
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// ensureSetup learns what the server is, and brings accounts and sidecar up to date: once, and when the name of the keyspace's
-// database becomes known. After that it only looks whether the server is still set up.
+// ensureSetup detects the server's flavor and updates the accounts and the sidecar database. It does so on the first call and when the keyspace's database name changes. Other calls only verify that the setup is intact.
 func (a *Agent) ensureSetup(ctx context.Context) error {
 	database := a.database()
 	a.mu.Lock()
-	known, granted := a.repl, a.granted
+	known, granted := a.repl, a.grantedDB
 	a.mu.Unlock()
 	if known != nil && granted == database {
-		if time.Since(a.restored) < a.cfg.KeepInterval/2 { // a change of role need not wait for what was seen just now
+		if time.Since(a.setupCheckedAt) < a.cfg.ReconcileInterval/2 { // checked recently; do not delay a role change
 			return nil
 		}
 		err := a.restoreSetup(ctx, known, database)
 		if err == nil {
-			a.restored = time.Now()
+			a.setupCheckedAt = time.Now()
 		}
-		if dba.Errno(err) == accounts.ErrAccessDenied { // the account was changed, or the server has other data
-			a.forgetServer()
+		if dba.Errno(err) == accounts.ErrAccessDenied { // the account was changed or the data was replaced
+			a.resetServerCache()
 		}
 		return err
 	}
-	fl, missing, err := a.ways.Prepare(ctx, database)
+	fl, missing, err := a.provisioner.Prepare(ctx, database)
 	if missing != "" {
 		a.log.Info("server_setup", "reason", missing)
 	}
@@ -257,75 +253,75 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if err := a.rejoin.Started(ctx, fl); err != nil {
 		return err
 	}
-	rp := repl.New(a.db, fl, a.creds, a.log).Adopted(a.srv == nil).Remember(a.memory)
+	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	if a.srv != nil {
-		rp.Identified(a.srv)
+		rp.WithIdentity(a.srv)
 	}
 	a.mu.Lock()
-	a.repl, a.granted = rp, database
+	a.repl, a.grantedDB = rp, database
 	a.mu.Unlock()
-	a.reader.Use(fl)
+	a.reader.SetFlavor(fl)
 	return nil
 }
 
-// converge gives the server the role that is its duty. A server that already has it is not touched.
-func (a *Agent) converge(ctx context.Context, d duty.Duty) error {
+// converge applies the desired role. It does not touch a server that already has that role.
+func (a *Agent) converge(ctx context.Context, d duty.DesiredState) error {
 	rp, err := a.currentRepl()
 	if err != nil {
 		return err
 	}
-	switch d.Task {
-	case duty.Hold:
-		return fmt.Errorf("the server keeps its role: %s", d.Why)
-	case duty.Fence:
+	switch d.Role {
+	case duty.RoleUnknown:
+		return fmt.Errorf("leaving the server's role unchanged: %s", d.Reason)
+	case duty.RoleFenced:
 		if a.srv == nil && d.Primary == "" {
-			// Somebody's server that applications use goes on as it is until it is its shard's primary, and when there is no such shard any more.
+			// An adopted server may be serving applications. Leave it as it is until the shard has a primary, and after the shard is deleted.
 			a.setFence("")
-			a.setOwn(topov1.TabletType_TABLET_TYPE_SPARE)
+			a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 			a.setReady(false)
 			return nil
 		}
-		a.setFence(d.Why)
-		a.setOwn(topov1.TabletType_TABLET_TYPE_SPARE)
+		a.setFence(d.Reason)
+		a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 		a.redo.Stop()
 		if err := rp.Fence(ctx); err != nil {
 			return err
 		}
 		a.setReady(false)
 		return nil
-	case duty.Follow:
-		return a.follow(ctx, rp, d)
-	case duty.Reign:
-		return a.reign(ctx, rp, d)
+	case duty.RoleReplica:
+		return a.ensureReplica(ctx, rp, d)
+	case duty.RolePrimary:
+		return a.ensurePrimary(ctx, rp, d)
 	}
-	return fmt.Errorf("no such task: %d", d.Task)
+	return fmt.Errorf("unknown role %d", d.Role)
 }
 
-func (a *Agent) follow(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
-	if rp.StepsBack(d.Term) {
+func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d duty.DesiredState) error {
+	if rp.ReplicationDeferred(d.Term) {
 		return nil
 	}
-	if err := a.ways.MayFollow(ctx); err != nil {
+	if err := a.provisioner.CheckCanReplicate(ctx); err != nil {
 		return err
 	}
-	a.setFollower(d.Primary)
-	source := repl.Source{Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.memory.State().Held(d.Term), Aside: d.Aside}
-	changed, err := rp.Follow(ctx, source)
-	if err = errors.Join(err, rp.Settle(ctx, source)); err != nil {
+	a.markReplica(d.Primary)
+	source := repl.Source{Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term), Temporary: d.TemporarySource}
+	changed, err := rp.ReplicateFrom(ctx, source)
+	if err = errors.Join(err, rp.UpdateRequiredPosition(ctx, source)); err != nil {
 		return err
 	}
 	if changed {
 		a.log.Info("replication_set", "source", d.Primary, "host", d.Host, "port", d.Port, "term", d.Term, "acks", d.Acks)
 	}
 	a.setReady(true)
-	if _, err := a.door.Set(ctx, rp.Flavor(), false); err != nil { // readers come to replicas of any shard
+	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil { // replicas accept reads even in a non-serving shard
 		return err
 	}
-	return a.rejoin.Followed(ctx, rp)
+	return a.rejoin.OnReplica(ctx, rp)
 }
 
-// setFollower notes that the server is closed, and of the type that its record says, or else a replica.
-func (a *Agent) setFollower(primary string) {
+// markReplica records that the server is fenced and has the type in its tablet record, or replica by default.
+func (a *Agent) markReplica(primary string) {
 	a.setFence("the shard's primary is " + primary)
 	typ := topov1.TabletType_TABLET_TYPE_REPLICA
 	if view, _ := a.shardView(); view != nil {
@@ -335,109 +331,108 @@ func (a *Agent) setFollower(primary string) {
 			typ = t
 		}
 	}
-	a.setOwn(typ)
+	a.setOwnType(typ)
 	a.redo.Stop()
 }
 
-// reign makes the server the writable primary of its term: at once if it was it before the agent's restart, else by
-// finishing or repeating a promotion.
-func (a *Agent) reign(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
-	open, err := rp.Reigns(ctx, d.Term)
+// ensurePrimary makes the server the writable primary of its term. It completes or repeats the promotion unless the server is already primary, as it is after an agent restart.
+func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d duty.DesiredState) error {
+	open, err := rp.IsPrimary(ctx, d.Term)
 	if err != nil {
 		return err
 	}
-	if a.demoted(d.Term) { // meanwhile
-		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
+	if a.demoted(d.Term) { // demoted since the desired state was computed
+		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
-	a.lease.Seek(d.Term, open)
+	a.lease.Campaign(d.Term, open)
 	if !open {
-		if err := rp.Prepare(ctx); err != nil { // the lease comes meanwhile
+		if err := rp.TryQuiesce(ctx); err != nil { // the lease is acquired concurrently
 			a.setFence(err.Error())
-			a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
-			if errors.Is(err, repl.ErrTimeout) { // its next turn comes after the operations that wait
-				a.look()
+			a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+			if errors.Is(err, repl.ErrTimeout) { // retry after the queued operations
+				a.triggerReconcile()
 			}
 			return err
 		}
 	}
-	if err := a.proven(ctx, rp, d); err != nil {
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
 	if !open {
-		a.setFence(fmt.Sprintf("the reign of term %d is being prepared", d.Term))
+		a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
 		if _, err := a.promote(ctx, rp, d); err != nil {
 			return err
 		}
-		if err := a.open(ctx, rp, d); err != nil {
+		if err := a.enableWrites(ctx, rp, d); err != nil {
 			return err
 		}
-	} else if changed, err := a.door.Set(ctx, rp.Flavor(), d.Closed); err != nil {
+	} else if changed, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
 		return err
 	} else if changed {
-		a.log.Info("applications_admitted", "admitted", !d.Closed, "term", d.Term)
+		a.log.Info("applications_admitted", "admitted", !d.LockAppAccount, "term", d.Term)
 	}
 	a.setFence("")
-	a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
-	a.resolve(d)
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	a.updateResolver(d)
 	a.setReady(true)
 	if !open {
-		a.look() // what is left to do keeps nobody waiting who asks whether the server is open
+		a.triggerReconcile() // finish in the next pass so callers are not delayed
 		return nil
 	}
-	a.rejoin.Reigns(d.Term)
-	if err := rp.ForgetSource(ctx); err != nil {
+	a.rejoin.OnPrimary(d.Term)
+	if err := rp.ResetSource(ctx); err != nil {
 		return err
 	}
-	changed, err := rp.AdjustSemiSync(ctx, d.SemiSync, d.Never)
+	changed, err := rp.AdjustSemiSync(ctx, d.SemiSync, d.DurabilityNone)
 	if changed {
 		a.log.Info("semi_sync_changed", "wanted", d.SemiSync, "term", d.Term)
 	}
 	if errors.Is(err, repl.ErrNoAckers) {
-		return nil // it is the replicas that are not as they should be
+		return nil // the fault is on the replicas, not on this server
 	}
 	return err
 }
 
-// promote makes the server a primary that is still closed.
-func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d duty.Duty) (position string, err error) {
-	if err := a.rejoin.BeforeReign(ctx, rp, d.Term); err != nil { // then all that was cut off is saved, also what came back
+// promote makes the server a primary but leaves it fenced.
+func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d duty.DesiredState) (position string, err error) {
+	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil { // on failure, transactions that were received again are saved too
 		a.log.Warn("cut_off_not_noted", "term", d.Term, "error", err)
 	}
-	return rp.Promote(ctx, repl.Reign{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
+	return rp.Promote(ctx, repl.Promotion{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
 }
 
-// open takes over what transactions across shards left behind, and lets applications in.
-func (a *Agent) open(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
-	if err := a.memory.Learn(d.Term, ""); err != nil { // it may be under way
+// enableWrites takes over unfinished cross-shard transactions and then opens the server to application writes.
+func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d duty.DesiredState) error {
+	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
 	}
 	if err := a.redo.BeforeOpen(ctx, a.db); err != nil {
-		return fmt.Errorf("take over the transactions across shards before opening: %w", err)
+		return fmt.Errorf("recover cross-shard transactions before enabling writes: %w", err)
 	}
-	if err := a.proven(ctx, rp, d); err != nil {
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
-	// A demotion may have come while the server was being started or its locks taken; it waits for this operation's end.
+	// A Demote call may have arrived while the server was starting or recovery was taking row locks. That call is waiting for this operation to finish.
 	if a.demoted(d.Term) {
-		return fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
+		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
-	if _, err := a.door.Set(ctx, rp.Flavor(), d.Closed); err != nil {
+	if _, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
 		return err
 	}
-	if err := rp.Open(ctx); err != nil {
+	if err := rp.EnableWrites(ctx); err != nil {
 		return err
 	}
-	// The reign may have lapsed, and the server been fenced, in the middle of it.
-	if err := a.proven(ctx, rp, d); err != nil {
+	// The lease may have lapsed, and the server may have been fenced, while writes were being enabled.
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
 	a.log.Info("primary_opened", "term", d.Term, "semi_sync", d.SemiSync)
 	return nil
 }
 
-// resolve lets transactions across shards be finished here, unless applications are kept out: then there are none.
-func (a *Agent) resolve(d duty.Duty) {
-	if d.Closed {
+// updateResolver starts the cross-shard transaction resolver. If the application account is locked there are no such transactions, so it stops the resolver instead.
+func (a *Agent) updateResolver(d duty.DesiredState) {
+	if d.LockAppAccount {
 		a.redo.Stop()
 	} else {
 		a.redo.Start()
@@ -445,28 +440,28 @@ func (a *Agent) resolve(d duty.Duty) {
 }
 
 func (a *Agent) demoted(term uint64) bool {
-	return a.memory.State().Demoted(term)
+	return a.stateFile.State().Demoted(term)
 }
 
-func (a *Agent) setDetour(way *duty.Detour) {
+func (a *Agent) setTempSource(source *duty.TempSource) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.detour = way
+	a.tempSource = source
 }
 
-// resigned notes that the server is the primary no more, also where it is down and comes up closed.
-func (a *Agent) resigned(term uint64) {
-	a.setFence(fmt.Sprintf("the reign of term %d was ended by a demotion", term))
-	a.setOwn(topov1.TabletType_TABLET_TYPE_SPARE)
+// markDemoted records that the server is no longer primary. This also applies to a server that is down, because it restarts fenced.
+func (a *Agent) markDemoted(term uint64) {
+	a.setFence(fmt.Sprintf("the primary of term %d was demoted", term))
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 }
 
-// serverDown says that the server's process does not run, or is only coming up, and it comes up closed.
+// serverDown reports whether the server process is stopped or still starting. In both cases the server comes up fenced.
 func (a *Agent) serverDown() bool {
 	if a.srv == nil {
-		return false // nothing is known of the process of an adopted server
+		return false // the process of an adopted server is not tracked
 	}
 	_, err := a.srv.Find()
-	return errors.Is(err, mysqld.ErrNotRunning) || a.vitals.Starting()
+	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting()
 }
 
 func (a *Agent) setReady(ready bool) {
@@ -481,10 +476,10 @@ func (a *Agent) setFence(reason string) {
 	a.fenceReason = reason
 }
 
-func (a *Agent) setOwn(t topov1.TabletType) {
+func (a *Agent) setOwnType(t topov1.TabletType) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.own, a.decided = t, true
+	a.ownType, a.roleKnown = t, true
 }
 
 // shardView returns the last view and the keyspace's record; both may be nil.

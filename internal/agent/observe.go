@@ -16,12 +16,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
-// lookForServer is how often a server that is not there is looked for, so that its death can be waited for.
-const lookForServer = 250 * time.Millisecond
+// processPollInterval is how often watchServer checks for the server process while none is running.
+const processPollInterval = 250 * time.Millisecond
 
-// observe reads the status again and again and publishes it, until ctx ends. While a server takes its time to answer, what
-// the agent knows without it is published, so that silence always means the agent.
-func (a *Agent) observe(ctx context.Context) {
+// statusLoop polls and publishes the status until ctx is done. While the server is slow to respond, it publishes the agent's own fields, so missing updates always point to the agent.
+func (a *Agent) statusLoop(ctx context.Context) {
 	ticker := time.NewTicker(a.cfg.StatusInterval)
 	defer ticker.Stop()
 	publish := func(s *tabletv1.FullStatus) {
@@ -35,7 +34,7 @@ func (a *Agent) observe(ctx context.Context) {
 		for waiting, died := true, false; waiting; {
 			select {
 			case s := <-done:
-				if !died { // what was read before the server died is no longer so
+				if !died { // a status read before the exit is stale
 					publish(s)
 				}
 				waiting = false
@@ -44,7 +43,7 @@ func (a *Agent) observe(ctx context.Context) {
 				publish(a.agentStatus())
 			case <-ticker.C:
 				s := a.agentStatus()
-				s.Unknowns["server"] = fmt.Sprintf("the server has not answered for %v", time.Since(begin).Round(time.Millisecond))
+				s.Unknowns["server"] = fmt.Sprintf("the server has not responded for %v", time.Since(begin).Round(time.Millisecond))
 				publish(s)
 			}
 		}
@@ -57,24 +56,24 @@ func (a *Agent) observe(ctx context.Context) {
 	}
 }
 
-// watchServer tells of the death of the server at the moment at which it happens, until ctx ends: a primary's is everybody's business.
+// watchServer signals each exit of the server process immediately, so that a failed primary is detected without delay. It runs until ctx is done.
 func (a *Agent) watchServer(ctx context.Context) {
 	for ctx.Err() == nil {
 		p, err := a.srv.Find()
 		if err != nil || p.Wait(ctx) != nil {
-			pause(ctx, lookForServer)
+			sleep(ctx, processPollInterval)
 			continue
 		}
 		select {
 		case a.died <- struct{}{}:
 		default:
 		}
-		a.look()
+		a.triggerReconcile()
 	}
 }
 
-// told is what others get to see of a status: all of it, or, for tests, without the fields that an older release would not send.
-func (a *Agent) told(s *tabletv1.FullStatus) *tabletv1.FullStatus {
+// visibleStatus returns the status without the fields in Config.HideStatusFields, which only tests set.
+func (a *Agent) visibleStatus(s *tabletv1.FullStatus) *tabletv1.FullStatus {
 	if len(a.hidden) == 0 {
 		return s
 	}
@@ -88,10 +87,10 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	s := a.agentStatus()
 	a.reader.Read(ctx, s)
 	if s.Replication != nil {
-		st := a.memory.State()
-		s.Replication.Held = proto.Bool(st.Held(st.Term))
-		repl.ReportOwed(a.memory, s)
-		a.again.Note(s.Replication)
+		st := a.stateFile.State()
+		s.Replication.Held = proto.Bool(st.ReceiverHeld(st.Term))
+		repl.ReportRequiredPosition(a.stateFile, s)
+		a.reconnector.Observe(s.Replication)
 	}
 	if s.Redo != nil {
 		redo := a.redo.State()
@@ -100,31 +99,31 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	return s
 }
 
-// agentStatus is what the agent knows without asking the server.
+// agentStatus returns the status fields that require no query to the server.
 func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s := &tabletv1.FullStatus{
 		Alias: &a.cfg.Alias, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard, AgentVersion: proto.String(version.Version),
 		Capabilities: &tabletv1.Capabilities{Names: status.Capabilities()}, AgentStartedAt: timestamppb.New(a.started),
 		TakenAt: timestamppb.Now(), Unknowns: map[string]string{}, Server: &tabletv1.ServerStatus{},
 	}
-	a.vitals.Fill(s, a.srv != nil, time.Now())
+	a.hostMonitor.Fill(s, a.srv != nil, time.Now())
 	s.Lease = a.lease.Report(s.Unknowns)
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)
 	a.reportStreams(s)
 	a.mu.Lock()
-	a.reportWitness(s.Lease)
-	known := a.memory.State()
+	a.reportLeaseGrants(s.Lease)
+	known := a.stateFile.State()
 	s.Term = &known.Term
 	if s.TermPrimary = known.PrimaryOf(a.cfg.Keyspace, a.cfg.Shard); s.TermPrimary == nil {
-		s.Unknowns["term_primary"] = "the shard's record was not read since this term began"
+		s.Unknowns["term_primary"] = "the shard record has not been read since this term began"
 	}
-	if a.decided {
-		own := a.own
+	if a.roleKnown {
+		own := a.ownType
 		s.OwnType, s.Fenced, s.FenceReason = &own, proto.Bool(a.fenceReason != ""), proto.String(a.fenceReason)
 	} else {
 		for _, f := range []string{"own_type", "fenced", "fence_reason"} {
-			s.Unknowns[f] = "the agent has not found out its role yet"
+			s.Unknowns[f] = "the agent has not determined its role yet"
 		}
 	}
 	if a.view != nil {
@@ -154,9 +153,8 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	return s
 }
 
-// beat writes the heartbeat while the server reigns, until ctx ends. A heartbeat that waits for an acknowledgement is waited
-// for: giving it up would leave one more waiting session in the server each time.
-func (a *Agent) beat(ctx context.Context) {
+// heartbeatLoop writes heartbeats while the server is primary, until ctx is done. A write that is blocked on a semi-sync ACK has no timeout, because each abandoned write would leave another blocked session on the server.
+func (a *Agent) heartbeatLoop(ctx context.Context) {
 	_, uid, err := topo.ParseAlias(a.cfg.Alias)
 	if err != nil {
 		return // the configuration was validated
@@ -170,20 +168,20 @@ func (a *Agent) beat(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		reigns := a.reigns()
+		isPrimary := a.isWritablePrimary()
 		a.mu.Lock()
-		term := a.memory.State().Term
+		term := a.stateFile.State().Term
 		ended := make(chan struct{})
-		if reigns {
-			a.beating = ended
+		if isPrimary {
+			a.heartbeatDone = ended
 		}
 		a.mu.Unlock()
-		if !reigns {
-			a.vitals.NoCommits()
+		if !isPrimary {
+			a.hostMonitor.ResetCommit()
 			continue
 		}
-		done := a.vitals.BeginCommit()
-		err := a.reader.Beat(ctx, uid, a.cfg.Alias, term)
+		done := a.hostMonitor.BeginCommit()
+		err := a.reader.WriteHeartbeat(ctx, uid, a.cfg.Alias, term)
 		done()
 		close(ended)
 		if (err != nil) != failing && ctx.Err() == nil {
@@ -193,9 +191,9 @@ func (a *Agent) beat(ctx context.Context) {
 	}
 }
 
-// lastBeat is closed when the heartbeat that began last has ended; nil before the first.
-func (a *Agent) lastBeat() <-chan struct{} {
+// lastHeartbeat returns a channel that is closed when the latest heartbeat write finishes, or nil before the first heartbeat.
+func (a *Agent) lastHeartbeat() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.beating
+	return a.heartbeatDone
 }

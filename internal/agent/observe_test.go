@@ -9,7 +9,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestHiddenFields: what is hidden is not told, and the agent itself still knows it.
+// TestHiddenFields verifies that hidden fields are omitted from responses but kept in the agent's own status.
 func TestHiddenFields(t *testing.T) {
 	s := &tabletv1.FullStatus{Term: proto.Uint64(7), Server: &tabletv1.ServerStatus{Running: proto.Bool(true), Pid: proto.Uint32(1)}}
 	paths, err := presence.ParsePaths(s, "10,12.1")
@@ -17,11 +17,11 @@ func TestHiddenFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &Agent{hidden: paths}
-	got := a.told(s)
+	got := a.visibleStatus(s)
 	if got.Term != nil || got.Server.Running != nil || got.Server.GetPid() != 1 || s.GetTerm() != 7 || !s.Server.GetRunning() {
-		t.Errorf("told %v of %v", got, s)
+		t.Errorf("got %v for %v", got, s)
 	}
-	if a.hidden = nil; a.told(s) != s {
-		t.Error("a status of which nothing is hidden is copied")
+	if a.hidden = nil; a.visibleStatus(s) != s {
+		t.Error("the status was copied although no fields are hidden")
 	}
 }

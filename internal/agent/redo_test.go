@@ -19,31 +19,29 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestRedo kills a participant's server in the middle of commits over two shards: once so that its agent starts it again,
-// once so that a replica is promoted. What was decided must be there, what was not must not, and nobody may write the rows
-// in between.
-func TestRedo(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)")
+// TestRedoRecovery kills a participant's server during two-shard commits. It recovers once by a restart and once by promoting a replica. Transactions with a commit decision must be applied and the others rolled back. No other session may write their rows in between.
+func TestRedoRecovery(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			s, a := startShardWithPrimary(t, flavorKind, "CREATE TABLE t (id INT PRIMARY KEY)")
 			b := s.tablets[1]
-			coordinator := s.addCoordinator(family)
+			coordinator := s.addCoordinator(flavorKind)
 
-			s.prepared(a, coordinator, 1, true)
-			s.prepared(a, coordinator, 2, false)
+			s.prepareTransaction(a, coordinator, 1, true)
+			s.prepareTransaction(a, coordinator, 2, false)
 			if err := a.server().Kill(); err != nil {
 				t.Fatal(err)
 			}
-			s.unmistaken(a, 1, 2)
+			s.checkRecovered(a, 1, 2)
 
-			s.prepared(a, coordinator, 3, true)
-			s.prepared(a, coordinator, 4, false)
+			s.prepareTransaction(a, coordinator, 3, true)
+			s.prepareTransaction(a, coordinator, 4, false)
 			a.kill()
 			if err := a.server().Kill(); err != nil {
 				t.Fatal(err)
 			}
 			s.setPrimary(2, b.cfg.Alias)
-			s.unmistaken(b, 3, 4)
+			s.checkRecovered(b, 3, 4)
 			if n := s.count(b); n != "4" { // 1 and 3 by replay, 2 and 4 by the test itself
 				t.Errorf("%s rows, want 4", n)
 			}
@@ -51,10 +49,10 @@ func TestRedo(t *testing.T) {
 	}
 }
 
-// addCoordinator makes a second shard of one server without an agent.
-func (s *shard) addCoordinator(family string) *client.Conn {
+// addCoordinator creates a second shard that has one server and no agent.
+func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 	s.t.Helper()
-	srv := servers.Start(s.t, family)
+	srv := servers.Start(s.t, flavorKind)
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	fl, _, err := flavor.Detect(srv.Version)
@@ -67,7 +65,7 @@ func (s *shard) addCoordinator(family string) *client.Conn {
 	}
 	s.t.Cleanup(func() { _ = c.Close() })
 	account := flavor.Account{User: s.creds.App.User, Password: s.creds.App.Password, Role: flavor.RoleApp}
-	statements := sidecar.Plan(sidecar.Tables(), sidecar.Existing{}, sidecar.Version)
+	statements := sidecar.PlanSidecar(sidecar.SidecarTables(), sidecar.SidecarSchema{}, sidecar.SidecarVersion)
 	statements = append(append(statements, fl.CreateAccount(account)...), fl.Grants(account, "shop")...)
 	for _, sql := range statements {
 		if _, err := c.Exec(ctx, sql); err != nil {
@@ -84,8 +82,8 @@ func (s *shard) addCoordinator(family string) *client.Conn {
 	return c
 }
 
-// prepared brings a transaction that inserts a row to where only the participant's commit is missing, decided or not.
-func (s *shard) prepared(m *member, coordinator *client.Conn, id int, decided bool) {
+// prepareTransaction runs a single-row insert transaction up to, but not including, the participant's commit. It records a commit decision if decided is true.
+func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, decided bool) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
 	defer cancel()
@@ -95,7 +93,7 @@ func (s *shard) prepared(m *member, coordinator *client.Conn, id int, decided bo
 	}
 	s.t.Cleanup(func() { _ = c.Close() })
 	txnID, insert := fmt.Sprintf("txn-%d", id), fmt.Sprintf(`INSERT INTO "t" VALUES (%d)`, id)
-	const settings = "SET SESSION sql_mode = 'ANSI_QUOTES'" // without which the statement is none
+	const settings = "SET SESSION sql_mode = 'ANSI_QUOTES'" // the INSERT is a syntax error without it
 	r := redo.Record{TxnID: txnID, Participant: "shop/-80", Coordinator: "shop/80-", Term: 1, ConnID: uint64(c.ConnectionID()),
 		CoordConnID: uint64(coordinator.ConnectionID()), Database: "shop", Settings: settings, Statements: []redo.Statement{{SQL: []byte(insert)}}, Key: redo.Key(s.creds.App.Password)}
 	exec := func(c *client.Conn, sql string) {
@@ -110,13 +108,12 @@ func (s *shard) prepared(m *member, coordinator *client.Conn, id int, decided bo
 	s.mustExec(m, string(redo.InsertRecord(&r)))
 	exec(c, redo.DeleteRecord(txnID))
 	if decided {
-		exec(coordinator, redo.Decide(txnID, redo.Commit, []string{"shop/80-", "shop/-80"}))
+		exec(coordinator, redo.InsertDecision(txnID, redo.Commit, []string{"shop/80-", "shop/-80"}))
 	}
 }
 
-// unmistaken waits until a server is open, and holds that the decided transaction's row can't be inserted by others from the
-// first moment on, and the other one's can in the end.
-func (s *shard) unmistaken(m *member, decided, undecided int) {
+// checkRecovered waits until the server is writable. It verifies that no other session can ever insert the row of the decided transaction, and that the row of the undecided one eventually becomes free.
+func (s *shard) checkRecovered(m *member, decided, undecided int) {
 	s.t.Helper()
 	insert := func(id int) error {
 		c, err := s.app(m, "shop")
@@ -136,7 +133,7 @@ func (s *shard) unmistaken(m *member, decided, undecided int) {
 		err := insert(decided)
 		var my *wire.MySQLError
 		if err == nil {
-			s.t.Fatalf("the row of transaction %d could be written by another before it was replayed", decided)
+			s.t.Fatalf("another session wrote the row of transaction %d before it was replayed", decided)
 		}
 		return errors.As(err, &my) && my.Errno == 1062
 	})

@@ -25,89 +25,88 @@ import (
 )
 
 const (
-	// proofWait is how long an operation waits for the lease, which takes milliseconds. When it comes later, the agent is woken.
-	proofWait = 500 * time.Millisecond
-	// cutTime bounds one attempt to fence the own server: what holds it up longer is found again by the next look.
-	cutTime = time.Second
-	// writeTime is what the agent's disk gets to note the end of a reign. It takes milliseconds.
-	writeTime = time.Second
-	// endedFor is how long the end of a reign is kept up at least, before it is found out whether anybody is at work ending it.
-	endedFor = 8 * time.Second
-	// workTime bounds finding that out: other operations on the server wait for it.
-	workTime = 500 * time.Millisecond
-	// checkTime bounds finding out whether there is a term; it is half of what the other tablets give their peers to confirm a reign.
-	checkTime = 500 * time.Millisecond
-	// outsideTime bounds fencing the server of another tablet.
-	outsideTime = 3 * time.Second
-	// tellTime is how long before its caller stops to wait that is given up, so that the caller hears whether the server was open.
-	tellTime = 200 * time.Millisecond
+	// leaseWaitTimeout is how long an operation waits for the lease, which normally takes milliseconds. A lease acquired later triggers a reconcile pass.
+	leaseWaitTimeout = 500 * time.Millisecond
+	// fenceTimeout bounds one attempt to fence the local server. The next reconcile pass retries after a timeout.
+	fenceTimeout = time.Second
+	// persistTimeout bounds writing a demotion to the state file, which normally takes milliseconds.
+	persistTimeout = time.Second
+	// minRevocationDuration is how long a demotion or revocation stays in effect before the agent checks whether the reparent was abandoned.
+	minRevocationDuration = 8 * time.Second
+	// reparentCheckTimeout bounds the check for a running reparent, which blocks other operations on the server.
+	reparentCheckTimeout = 500 * time.Millisecond
+	// termCheckTimeout bounds validating a term against the shard record. It is half the timeout that a primary uses for lease grant requests.
+	termCheckTimeout = 500 * time.Millisecond
+	// remoteFenceTimeout bounds fencing the server of another tablet.
+	remoteFenceTimeout = 3 * time.Second
+	// responseMargin is how long before the caller's deadline a remote fence gives up, so that the caller still learns whether the server was writable.
+	responseMargin = 200 * time.Millisecond
 )
 
-// errUnproven says that the tablet is to reign and cannot prove that it may.
-var errUnproven = errors.New("the reign cannot be proven")
+// errLeadershipUnconfirmed means that the tablet is the designated primary but holds neither the lease nor a quorum of lease grants.
+var errLeadershipUnconfirmed = errors.New("cannot confirm leadership")
 
-// newKeeper makes the keeper of this tablet's lease.
+// newKeeper creates the keeper of this tablet's lease.
 func (a *Agent) newKeeper(t *topo.Topo) *keeper.Keeper {
 	return keeper.New(keeper.Config{
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Lease: a.cfg.Lease,
-		Topo: t, Ask: a.askPeer, Fence: a.lapse, Changed: a.look, Log: a.log,
+		Topo: t, RequestGrant: a.requestLeaseGrant, Fence: a.onLeaseLapse, Changed: a.triggerReconcile, Log: a.log,
 	})
 }
 
-// others are a shard's tablets but one, by alias.
-func others(alias string, view *topo.ShardView) map[string]*topov1.Tablet {
+// peerTablets returns the shard's tablets other than alias, keyed by alias.
+func peerTablets(alias string, view *topo.ShardView) map[string]*topov1.Tablet {
 	out := maps.Clone(view.Tablets)
 	delete(out, alias)
 	return out
 }
 
-// proven waits a moment for the proof that this tablet may reign. Without one the server is closed. If there was one it is closed at once,
-// as what was tried when the reign lapsed may have failed.
-func (a *Agent) proven(ctx context.Context, rp *repl.Repl, d duty.Duty) error {
+// ensureLeadership waits briefly for this tablet to hold the lease, and fences the server if it does not. If the lease has lapsed, it also fences before waiting, because the attempt made at the lapse may have failed.
+func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d duty.DesiredState) error {
 	if a.lease.Holds(d.Term) {
 		return nil
 	}
 	if a.lease.Lapsed(d.Term) {
-		if err := a.cut(ctx, rp); err != nil {
-			a.log.Error("server_not_fenced", "term", d.Term, "error", err, "next", "it is tried again until it is closed or reigns again")
+		if err := a.fenceNow(ctx, rp); err != nil {
+			a.log.Error("server_not_fenced", "term", d.Term, "error", err, "next", "retrying until the server is fenced or the lease is reacquired")
 		}
 	}
-	waiting, cancel := context.WithTimeout(ctx, proofWait)
+	waitCtx, cancel := context.WithTimeout(ctx, leaseWaitTimeout)
 	defer cancel()
-	err := a.lease.Await(waiting, d.Term)
+	err := a.lease.Await(waitCtx, d.Term)
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("%w in term %d, neither by the lease nor by a quorum of the shard's tablets: %w", errUnproven, d.Term, err)
+	err = fmt.Errorf("%w in term %d by the lease or by a quorum of the shard's tablets: %w", errLeadershipUnconfirmed, d.Term, err)
 	a.setFence(err.Error())
-	a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
-	err = errors.Join(err, a.cut(ctx, rp))
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	err = errors.Join(err, a.fenceNow(ctx, rp))
 	a.redo.Stop()
 	return err
 }
 
-// cut closes the server beside any other operation, in a bounded time.
-func (a *Agent) cut(ctx context.Context, rp *repl.Repl) error {
-	ctx, cancel := context.WithTimeout(ctx, cutTime)
+// fenceNow fences the server within fenceTimeout, without taking the operation lock.
+func (a *Agent) fenceNow(ctx context.Context, rp *repl.Repl) error {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	return rp.Cut(ctx, a.aside)
+	return rp.FenceOnLeaseLoss(ctx, a.fenceDB)
 }
 
-// lapse closes the server, because its reign cannot be proven any more. It waits for no other operation.
-func (a *Agent) lapse(ctx context.Context, term uint64, why string) {
-	a.setFence(why)
+// onLeaseLapse fences the server because leadership can no longer be confirmed. It does not wait for other operations.
+func (a *Agent) onLeaseLapse(ctx context.Context, term uint64, reason string) {
+	a.setFence(reason)
 	a.setReady(false)
-	defer a.look()
+	defer a.triggerReconcile()
 	rp, err := a.currentRepl()
 	if err != nil {
-		return // this agent never opened a server
+		return // this agent never made the server writable
 	}
 	begin := time.Now()
-	if err := a.cut(ctx, rp); err != nil {
-		a.log.Error("server_not_fenced", "term", term, "error", err, "next", "it is tried again until it is closed or reigns again")
+	if err := a.fenceNow(ctx, rp); err != nil {
+		a.log.Error("server_not_fenced", "term", term, "error", err, "next", "retrying until the server is fenced or the lease is reacquired")
 		return
 	}
-	a.log.Warn("server_fenced", "term", term, "took", time.Since(begin).Round(time.Millisecond), "reason", why)
+	a.log.Warn("server_fenced", "term", term, "took", time.Since(begin).Round(time.Millisecond), "reason", reason)
 }
 
 // peer returns the record of another tablet of the shard.
@@ -119,87 +118,87 @@ func (a *Agent) peer(alias string) (*topov1.Tablet, error) {
 	return view.Tablets[alias], nil
 }
 
-func (a *Agent) askPeer(ctx context.Context, alias string, term uint64) (answer *tabletv1.ConfirmReignResponse, seen bool, err error) {
+func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmReignResponse, seen bool, err error) {
 	t, err := a.peer(alias)
 	if err != nil {
 		return nil, false, err
 	}
 	view, _ := a.shardView()
-	return a.peers.Confirm(ctx, t, a.cfg.Alias, view.Tablets[a.cfg.Alias], term)
+	return a.peers.RequestGrant(ctx, t, a.cfg.Alias, view.Tablets[a.cfg.Alias], term)
 }
 
-// ConfirmReign promises for a while that this tablet does nothing to end a reign, unless it knows better.
+// ConfirmReign gives the primary a time-limited lease grant. It refuses if this tablet knows of a newer term or a different primary, or has revoked the term.
 func (s *service) ConfirmReign(ctx context.Context, req *connect.Request[tabletv1.ConfirmReignRequest]) (*connect.Response[tabletv1.ConfirmReignResponse], error) {
 	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
 	if term == 0 || alias == "" || alias == a.cfg.Alias {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a reign to confirm has a term and belongs to another tablet"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a lease grant request requires a term and the alias of another tablet"))
 	}
-	// What is confirmed is remembered as seen, so that no older reign is confirmed after it.
+	// A granted term is persisted below, so that no older term can be granted afterward.
 	if view, _ := a.shardView(); view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() != alias {
-		refusal := fmt.Sprintf("%s reigns in term %d", view.Shard.GetPrimary(), term)
+		refusal := fmt.Sprintf("%s is primary in term %d", view.Shard.GetPrimary(), term)
 		return connect.NewResponse(&tabletv1.ConfirmReignResponse{Refusal: &refusal}), nil
 	}
-	if err := a.believe(ctx, term); err != nil {
+	if err := a.validateTerm(ctx, term); err != nil {
 		return connect.NewResponse(&tabletv1.ConfirmReignResponse{Refusal: proto.String(err.Error())}), nil
 	}
-	if err := a.memory.Change(func(st *memory.State) { st.See(term, "") }); err != nil {
-		return nil, internal(err)
+	if err := a.stateFile.Update(func(st *memory.State) { st.ObserveTerm(term, "") }); err != nil {
+		return nil, internalError(err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	answer := &tabletv1.ConfirmReignResponse{}
-	st := a.memory.State()
-	promise, refusal := a.witness.Confirm(keeper.Boottime(), term, lease.Knowledge{Seen: st.Term, Revoked: st.RevokedTerm})
+	resp := &tabletv1.ConfirmReignResponse{}
+	st := a.stateFile.State()
+	grant, refusal := a.voter.Grant(keeper.Boottime(), term, lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
 	if refusal == "" {
-		answer.ConfirmedFor = durationpb.New(promise)
+		resp.ConfirmedFor = durationpb.New(grant)
 	} else {
-		answer.Refusal = &refusal
+		resp.Refusal = &refusal
 	}
 	if st.Term > term {
-		answer.NewerTerm = &st.Term
+		resp.NewerTerm = &st.Term
 	}
-	return connect.NewResponse(answer), nil
+	return connect.NewResponse(resp), nil
 }
 
-// resign ends this tablet's own reign. If the disk does not take that down, the agent could forget it: then it cuts off the clients and
-// gives the lease back instead, so that whoever wants to replace the primary is not held up by an agent that lives beside a dead
-// disk. Should it begin anew it has to take the lease before it opens.
-func (a *Agent) resign(ctx context.Context, term uint64) error {
+// persistDemotion records this tablet's demotion in the state file. If the write fails or stalls, a restart could lose the demotion. In that case the agent disconnects the clients and releases the lease instead, so that a live agent with a failed disk does not block the failover. A restarted agent must reacquire the lease before it enables writes.
+func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 	written := make(chan error, 1)
-	go func() { written <- a.memory.End(func(st *memory.State) { st.DemotedTerm = max(term, st.DemotedTerm) }) }()
-	timer := time.NewTimer(writeTime)
+	go func() {
+		written <- a.stateFile.Revoke(func(st *memory.State) { st.DemotedTerm = max(term, st.DemotedTerm) })
+	}()
+	timer := time.NewTimer(persistTimeout)
 	defer timer.Stop()
-	why := fmt.Sprintf("the reign of term %d was ended by a demotion, and the agent's disk has not taken that down", term)
+	reason := fmt.Sprintf("the primary of term %d was demoted, but the agent could not write the demotion to disk", term)
 	select {
 	case err := <-written:
 		if err == nil {
 			return nil
 		}
-		why += ": " + err.Error() // such as a full one
+		reason += ": " + err.Error() // for example, a full disk
 	case <-timer.C:
-		why += " within " + writeTime.String()
+		reason += " within " + persistTimeout.String()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	a.setFence(why)
+	a.setFence(reason)
 	a.setReady(false)
 	rp, err := a.currentRepl()
-	if a.serverDown() { // as a rule it has died of the same disk
+	if a.serverDown() { // usually caused by the same disk failure
 		err = nil
 	} else if err == nil {
-		err = a.cut(ctx, rp)
+		err = a.fenceNow(ctx, rp)
 	}
-	if errors.Is(err, repl.ErrTimeout) && rp.Flavor().IsMariaDB() && a.srv != nil { // it commits nothing, and would let readers in again
+	if errors.Is(err, repl.ErrTimeout) && rp.Flavor().IsMariaDB() && a.srv != nil { // it cannot commit but would accept readers again
 		go func() { _ = a.srv.Kill() }()
 	} else if err != nil && !errors.Is(err, repl.ErrTimeout) {
-		return fmt.Errorf("%s; its clients could not be cut off: %w", why, err)
+		return fmt.Errorf("%s; failed to disconnect clients: %w", reason, err)
 	}
-	a.lease.Retire()
-	a.log.Error("reign_given_up", "term", term, "reason", why, "next", "look at the disk of this host")
-	return errors.New(why)
+	a.lease.Resign()
+	a.log.Error("reign_given_up", "term", term, "reason", reason, "next", "check the disk of this host")
+	return errors.New(reason)
 }
 
-// viewTerm is the term of a shard's record; 0 before it is known.
+// viewTerm returns the term in the shard record, or 0 if the record has not been read.
 func viewTerm(view *topo.ShardView) uint64 {
 	if view == nil {
 		return 0
@@ -207,96 +206,92 @@ func viewTerm(view *topo.ShardView) uint64 {
 	return view.Shard.GetTerm()
 }
 
-// believe refuses a term that its caller may have made up: what an agent has seen it never forgets, and until the shard's record gets there its
-// server has no role. A term is that of the shard's record from its first moment on, so the record is asked. While the topology is out of reach
-// the next term is taken on trust, because the reign that asks for this tablet's word may just have begun.
-func (a *Agent) believe(ctx context.Context, term uint64) error {
+// validateTerm rejects a term that may not exist. The agent persists the highest term it sees, and assigns no role until the shard record reaches that term. Every term starts in the shard record, so an unknown term is checked against it. While the topology is unreachable, the next term is accepted unchecked, because a newly promoted primary may need this tablet's lease grant.
+func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
 	a.mu.Lock()
-	known := max(a.memory.State().Term, viewTerm(a.view))
+	known := max(a.stateFile.State().Term, viewTerm(a.view))
 	a.mu.Unlock()
 	if term <= known {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkTime)
+	ctx, cancel := context.WithTimeout(ctx, termCheckTimeout)
 	defer cancel()
 	record, _, err := a.topo.Shard(ctx, a.cfg.Keyspace, a.cfg.Shard)
 	switch {
 	case err == nil && term <= record.GetTerm():
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		a.newest = record
+		a.latestShard = record
 		return nil
 	case err == nil:
 		return connect.NewError(connect.CodeFailedPrecondition,
-			fmt.Errorf("the call is of term %d, and the shard's record of term %d: nobody reigns in that term", term, record.GetTerm()))
+			fmt.Errorf("request term %d is newer than the shard's current term %d", term, record.GetTerm()))
 	case errors.Is(err, topo.ErrNotFound):
-		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("the call is of term %d, and the topology has no such shard: %w", term, err))
+		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("cannot validate request term %d: the shard is not in the topology: %w", term, err))
 	case term == known+1:
 		return nil
 	}
 	return connect.NewError(connect.CodeAborted,
-		fmt.Errorf("the call is of term %d, this tablet has seen term %d, and the shard's record cannot be read to tell which is right: try again when it can: %w", term, known, err))
+		fmt.Errorf("request term %d is newer than this tablet's term %d and the shard record cannot be read; retry when the topology is reachable: %w", term, known, err))
 }
 
-// shut says whether applications are to be kept out of the server that is promoted for a term: as the newest record says that this agent has seen.
-func (a *Agent) shut(term uint64) bool {
+// shouldLockAppAccount reports whether the application account must be locked on a server promoted in term, according to the newest shard record that the agent has seen.
+func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.newest.GetTerm() >= term && viewTerm(a.view) < term {
-		return duty.Idle(a.newest)
+	if a.latestShard.GetTerm() >= term && viewTerm(a.view) < term {
+		return duty.IsNonServing(a.latestShard)
 	}
-	return a.view != nil && duty.Idle(a.view.Shard)
+	return a.view != nil && duty.IsNonServing(a.view.Shard)
 }
 
-// goOn takes up the reign again that was to end, or confirms it again, if nobody is at work ending it any more: who was may have died,
-// may not have reached this tablet when everything was taken back, or was not sure that the end had not come. The shard's record is of
-// the same term, so nobody else reigns; and whoever ends the reign from now on has to ask this tablet anew.
-func (a *Agent) goOn(ctx context.Context) {
+// resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is running anymore. The control node may have crashed, failed to reach this tablet during its rollback, or been unsure of the outcome. This is safe because the shard record still has the same term, so no other tablet is primary, and a later reparent must contact this tablet again.
+func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	a.mu.Lock()
 	term := viewTerm(a.view)
 	a.mu.Unlock()
-	seen, last := a.memory.Endings()
-	st := a.memory.State()
-	ended := st.Held(term) || st.Demoted(term) || st.RevokedTerm == term
-	if term == 0 || !ended || time.Since(last) < endedFor {
+	seen, last := a.stateFile.Revocations()
+	st := a.stateFile.State()
+	ended := st.ReceiverHeld(term) || st.Demoted(term) || st.RevokedTerm == term
+	if term == 0 || !ended || time.Since(last) < minRevocationDuration {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, workTime)
+	ctx, cancel := context.WithTimeout(ctx, reparentCheckTimeout)
 	defer cancel()
-	if busy, err := a.topo.BeingChanged(ctx, a.cfg.Keyspace, a.cfg.Shard); busy || err != nil {
+	if busy, err := a.topo.ReparentInProgress(ctx, a.cfg.Keyspace, a.cfg.Shard); busy || err != nil {
 		return
 	}
-	// Read last: whoever was at work before has changed it by now, or never will.
+	// Read the record last: by now an earlier reparent has either updated it or never will.
 	if record, _, err := a.topo.Shard(ctx, a.cfg.Keyspace, a.cfg.Shard); err != nil || record.GetTerm() != term {
 		return
 	}
-	if err := a.memory.Resume(seen); err == nil { // else somebody has begun meanwhile
-		a.setDetour(nil)
-		a.log.Warn("reign_goes_on", "term", term, "reason", "it was to end, and nobody is ending it any more")
+	if err := a.stateFile.Resume(seen); err == nil { // fails if a new reparent has started
+		a.setTempSource(nil)
+		a.log.Warn("reign_goes_on", "term", term, "reason", "the reparent that was ending this term is no longer running")
 	}
 }
 
-// bound is for how long earlier promises may still count.
-func (a *Agent) bound() time.Duration {
+// grantRemaining returns how long this tablet's earlier lease grants may remain valid.
+func (a *Agent) grantRemaining() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.witness.Bound(keeper.Boottime())
+	return a.voter.Remaining(keeper.Boottime())
 }
 
-// reportWitness adds to the status what this tablet has promised and revoked. The caller holds the lock.
-func (a *Agent) reportWitness(s *tabletv1.LeaseStatus) {
-	if term, left, ok := a.witness.Promise(keeper.Boottime()); ok {
+// reportLeaseGrants adds this tablet's lease grant and revoked term to the status. The caller must hold a.mu.
+func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
+	if term, left, ok := a.voter.ActiveGrant(keeper.Boottime()); ok {
 		s.PromisedTerm, s.PromisedLeft = &term, durationpb.New(left)
 	}
-	if term := a.memory.State().RevokedTerm; term > 0 {
+	if term := a.stateFile.State().RevokedTerm; term > 0 {
 		s.RevokedTerm = &term
 	}
 }
 
-// FenceServer fences the server of another tablet of the shard, whose agent does not.
+// FenceServer fences the server of another tablet in the shard whose own agent cannot do so.
 func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1.FenceServerRequest]) (*connect.Response[tabletv1.FenceServerResponse], error) {
 	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
-	if err := s.admit(ctx, term); err != nil {
+	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
 	t, err := a.peer(alias)
@@ -304,28 +299,27 @@ func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if view, _ := a.shardView(); view.Shard.GetTerm() > term {
-		return nil, coded(fmt.Errorf("the shard's record is of term %d already, and %s reigns: %w", view.Shard.GetTerm(), view.Shard.GetPrimary(), repl.ErrRefused))
+		return nil, toRPCError(fmt.Errorf("the shard is already in term %d with primary %s: %w", view.Shard.GetTerm(), view.Shard.GetPrimary(), repl.ErrRefused))
 	}
-	limit := time.Now().Add(outsideTime)
-	if end, ok := ctx.Deadline(); ok && end.Add(-tellTime).Before(limit) {
-		limit = end.Add(-tellTime)
+	limit := time.Now().Add(remoteFenceTimeout)
+	if end, ok := ctx.Deadline(); ok && end.Add(-responseMargin).Before(limit) {
+		limit = end.Add(-responseMargin)
 	}
 	ctx, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password}, []string{a.creds.App.User}, req.Msg.GetPatience().AsDuration())
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {
-		return nil, fenceFailed(err, open)
+		return nil, fenceError(err, open)
 	}
 	a.log.Warn("server_fenced_from_outside", "server_of", alias, "term", term, "read_only", err == nil)
 	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasOpen: &open}), nil
 }
 
-// fenceFailed is the error of a fence that has failed in the middle. If the server was open it says so in its details, because then
-// whoever wanted it closed may have to see to it that it opens again.
-func fenceFailed(err error, open bool) error {
+// fenceError returns the RPC error for a fence that failed partway. Its details report whether the server was writable, because the caller may then have to unfence it.
+func fenceError(err error, open bool) error {
 	failed := (*connect.Error)(nil)
-	if !errors.As(coded(err), &failed) {
+	if !errors.As(toRPCError(err), &failed) {
 		return err
 	}
 	detail, cause := connect.NewErrorDetail(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(false), WasOpen: &open})

@@ -22,59 +22,59 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// farStore is a topology that can be out of one tablet's reach.
-type farStore struct {
+// partitionableStore is a topology store that can be made unreachable for one tablet.
+type partitionableStore struct {
 	topo.Store
-	away atomic.Bool
+	unreachable atomic.Bool
 }
 
-var errAway = errors.New("the topology is away")
+var errTopoUnreachable = errors.New("the topology is unreachable")
 
-func (f *farStore) Get(ctx context.Context, key string) (topo.KV, error) {
-	if f.away.Load() {
-		return topo.KV{}, errAway
+func (f *partitionableStore) Get(ctx context.Context, key string) (topo.KV, error) {
+	if f.unreachable.Load() {
+		return topo.KV{}, errTopoUnreachable
 	}
 	return f.Store.Get(ctx, key)
 }
 
-func (f *farStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
-	if f.away.Load() {
-		return nil, 0, errAway
+func (f *partitionableStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
+	if f.unreachable.Load() {
+		return nil, 0, errTopoUnreachable
 	}
 	return f.Store.List(ctx, prefix)
 }
 
-func (f *farStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+	if f.unreachable.Load() {
+		return 0, errTopoUnreachable
 	}
 	return f.Store.Txn(ctx, cmps, ops)
 }
 
-func (f *farStore) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
+	if f.unreachable.Load() {
+		return 0, errTopoUnreachable
 	}
 	return f.Store.Grant(ctx, ttl)
 }
 
-func (f *farStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
+	if f.unreachable.Load() {
+		return 0, errTopoUnreachable
 	}
 	return f.Store.KeepAlive(ctx, id)
 }
 
-// reigning is a shard of three whose first tablet reigns with two ackers, over a topology that can be taken from it.
-func reigning(t *testing.T, family string) (*shard, *farStore) {
+// startPartitionableShard starts a shard of three tablets. The first is primary with two semi-sync replicas and can be partitioned from the topology.
+func startPartitionableShard(t *testing.T, flavor string) (*shard, *partitionableStore) {
 	t.Helper()
-	s, a := startReign(t, family, "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)", "INSERT INTO t VALUES ()")
-	far := &farStore{Store: s.store}
+	s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)", "INSERT INTO t VALUES ()")
+	store := &partitionableStore{Store: s.store}
 	a.kill()
-	a.store = far
+	a.store = store
 	a.start()
 	a.wait("the new agent to hold the lease", holdsLease)
-	return s, far
+	return s, store
 }
 
 func holdsLease(st *tabletv1.FullStatus) bool {
@@ -85,7 +85,7 @@ func holdsLease(st *tabletv1.FullStatus) bool {
 // writer inserts rows over one connection until it fails or is told to stop.
 type writer struct {
 	stop context.CancelFunc
-	// last is when the last insert was answered OK, since a moment before.
+	// last is the Unix time in nanoseconds of the last successful insert, or of the writer's start.
 	last atomic.Int64
 	done chan error
 }
@@ -117,23 +117,23 @@ func (s *shard) write(m *member) *writer {
 	return w
 }
 
-// TestReign takes a primary through what may happen to the proof of its reign.
-func TestReign(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestLeadership takes a primary through the failures that can affect its lease.
+func TestLeadership(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			s, far := reigning(t, family)
-			leaseInTopology(s)
-			topologyAway(s, far)
-			agentAway(s)
-			lonely(s, far)
-			fencedFromOutside(s)
-			revoked(s)
+			s, store := startPartitionableShard(t, flavor)
+			checkLeaseRecord(s)
+			checkTopologyOutage(s, store)
+			checkAgentOutage(s)
+			checkIsolatedPrimary(s, store)
+			checkRemoteFence(s)
+			checkRevocation(s)
 		})
 	}
 }
 
-func leaseInTopology(s *shard) {
+func checkLeaseRecord(s *shard) {
 	s.t.Helper()
 	a := s.tablets[0]
 	rec, _, err := s.topo.Lease(s.t.Context(), "shop", "-80")
@@ -141,16 +141,15 @@ func leaseInTopology(s *shard) {
 		s.t.Errorf("lease %v, %v", rec, err)
 	}
 	if st := a.status(); st.GetReignTerm() != 1 {
-		s.t.Errorf("the last reign on the server is of term %d", st.GetReignTerm())
+		s.t.Errorf("the last term recorded on the server is %d", st.GetReignTerm())
 	}
 	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil || l.ReignLeft != nil || l.Term != nil {
-		s.t.Errorf("a replica reports of a lease: %v", l)
+		s.t.Errorf("a replica reports a lease: %v", l)
 	}
 }
 
-// topologyAway takes the topology away from the primary for longer than several leases: the others confirm its reign, and
-// its clients do not notice.
-func topologyAway(s *shard, far *farStore) {
+// checkTopologyOutage partitions the primary from the topology for several lease periods. Lease grants from the other tablets must keep its clients unaffected.
+func checkTopologyOutage(s *shard, store *partitionableStore) {
 	s.t.Helper()
 	a := s.tablets[0]
 	outage := 10 * time.Second
@@ -158,10 +157,10 @@ func topologyAway(s *shard, far *farStore) {
 		outage = time.Minute
 	}
 	w := s.write(a)
-	far.away.Store(true)
+	store.unreachable.Store(true)
 	over := time.NewTimer(outage)
 	defer over.Stop()
-	a.wait("the others to confirm the reign", func(st *tabletv1.FullStatus) bool {
+	a.wait("lease grants from the other tablets", func(st *tabletv1.FullStatus) bool {
 		l := st.GetLease()
 		return !l.GetHeld() && l.TopologyReachable != nil && !l.GetTopologyReachable() && l.ReignLeft != nil && len(l.GetConfirmations().GetList()) == 2
 	})
@@ -171,21 +170,21 @@ func topologyAway(s *shard, far *farStore) {
 	select {
 	case <-over.C:
 	case err := <-w.done:
-		s.t.Fatalf("a write failed while the topology was away: %v", err)
+		s.t.Fatalf("a write failed during the topology outage: %v", err)
 	}
-	far.away.Store(false)
+	store.unreachable.Store(false)
 	a.wait("the lease to be taken again", holdsLease)
 	w.stop()
 	if err := <-w.done; err != nil {
 		s.t.Errorf("a write failed when the topology came back: %v", err)
 	}
 	if st := a.status(); st.GetLease().LapsedAt != nil {
-		s.t.Errorf("the reign lapsed: %v", st.GetLease())
+		s.t.Errorf("the lease lapsed: %v", st.GetLease())
 	}
 }
 
-// agentAway ends the agent until its lease is gone: the server goes on, and the next agent goes on with its reign.
-func agentAway(s *shard) {
+// checkAgentOutage stops the agent until its lease expires. The server must keep serving, and the restarted agent must continue the term.
+func checkAgentOutage(s *shard) {
 	s.t.Helper()
 	a := s.tablets[0]
 	w := s.write(a)
@@ -198,101 +197,100 @@ func agentAway(s *shard) {
 		}
 	}
 	if ctx.Err() != nil {
-		s.t.Fatal("the lease of a dead agent does not end")
+		s.t.Fatal("the lease of a dead agent did not expire")
 	}
 	a.start()
 	a.wait("the new agent to take the lease", holdsLease)
 	w.stop()
 	if err := <-w.done; err != nil {
-		s.t.Errorf("a write failed while the agent was away: %v", err)
+		s.t.Errorf("a write failed while the agent was down: %v", err)
 	}
 }
 
-// lonely takes topology and others away: the server is fenced before the lease is over, and opens again when it has been
-// proven that the reign goes on, by the others alone.
-func lonely(s *shard, far *farStore) {
+// checkIsolatedPrimary partitions the primary from the topology and from its peers. The server must be fenced before the lease expires, and lease grants alone must make it writable again.
+func checkIsolatedPrimary(s *shard, store *partitionableStore) {
 	s.t.Helper()
 	a := s.tablets[0]
 	w := s.write(a)
 	for _, m := range s.tablets[1:] {
 		m.kill()
 	}
-	cut := time.Now()
-	far.away.Store(true)
+	isolatedAt := time.Now()
+	store.unreachable.Store(true)
 	if err := <-w.done; err == nil {
 		s.t.Fatal("the writer ended by itself")
 	}
-	wrote := time.Unix(0, w.last.Load()).Sub(cut)
-	s.t.Logf("the last write was answered %v after the primary became lonely", wrote.Round(time.Millisecond))
-	// The last renewal was answered before the cut, so the lease is over at the latest one lease after it.
-	if wrote >= reign.Lease {
-		s.t.Errorf("a write was answered %v after the cut: the lease was over", wrote)
+	wrote := time.Unix(0, w.last.Load()).Sub(isolatedAt)
+	s.t.Logf("the last write succeeded %v after the primary was isolated", wrote.Round(time.Millisecond))
+	// The last renewal completed before the partition, so the lease expires at most one TTL after it.
+	if wrote >= reign.LeaseTTL {
+		s.t.Errorf("a write succeeded %v after the partition, when the lease had expired", wrote)
 	}
 	st := a.wait("the server to be fenced", func(st *tabletv1.FullStatus) bool { return st.GetFenced() && st.GetServer().GetReadOnly() })
 	if st.GetLease().GetLapseReason() == "" || st.GetLease().ReignLeft != nil {
-		s.t.Errorf("status of a lonely primary: %v", st.GetLease())
+		s.t.Errorf("status of the isolated primary: %v", st.GetLease())
 	}
-	if at := st.GetLease().GetLapsedAt().AsTime().Sub(cut); at > reign.Lease {
-		s.t.Errorf("the reign was given up %v after the cut", at)
+	if at := st.GetLease().GetLapsedAt().AsTime().Sub(isolatedAt); at > reign.LeaseTTL {
+		s.t.Errorf("the lease lapsed %v after the partition", at)
 	}
 	if c, err := s.app(a, "shop"); err == nil {
 		if _, err := c.Exec(s.t.Context(), "INSERT INTO t VALUES ()"); err == nil {
-			s.t.Error("a lonely primary takes a write")
+			s.t.Error("the isolated primary accepted a write")
 		}
 		c.Close()
 	}
 	for _, m := range s.tablets[1:] {
 		m.start()
 	}
-	a.wait("the server to open by the word of the others", func(st *tabletv1.FullStatus) bool {
+	a.wait("the server to become writable through lease grants", func(st *tabletv1.FullStatus) bool {
 		return writable(st) && !st.GetFenced() && !st.GetLease().GetHeld()
 	})
 	s.mustExec(a, "INSERT INTO t VALUES ()")
-	far.away.Store(false)
+	store.unreachable.Store(false)
 	a.wait("the lease", holdsLease)
 }
 
-// fencedFromOutside lets another tablet fence the server whose agent is dead.
-func fencedFromOutside(s *shard) {
+// checkRemoteFence has another tablet fence a server whose agent is dead.
+func checkRemoteFence(s *shard) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	a, b := s.tablets[0], s.tablets[1]
-	closeServer := func(term uint64, alias string) (*connect.Response[tabletv1.FenceServerResponse], error) {
+	fenceServer := func(term uint64, alias string) (*connect.Response[tabletv1.FenceServerResponse], error) {
 		return b.client.FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: &term, Alias: &alias}))
 	}
-	if _, err := closeServer(0, a.cfg.Alias); connect.CodeOf(err) != connect.CodeFailedPrecondition {
-		s.t.Errorf("the fence of an old term: %v", err)
+	if _, err := fenceServer(0, a.cfg.Alias); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		s.t.Errorf("fence with a stale term: %v", err)
 	}
-	if _, err := closeServer(1, b.cfg.Alias); connect.CodeOf(err) != connect.CodeInvalidArgument {
-		s.t.Errorf("a tablet that shall fence itself: %v", err)
+	if _, err := fenceServer(1, b.cfg.Alias); connect.CodeOf(err) != connect.CodeInvalidArgument {
+		s.t.Errorf("tablet asked to fence itself: %v", err)
 	}
 	w := s.write(a)
 	a.kill()
-	r, err := closeServer(1, a.cfg.Alias)
+	r, err := fenceServer(1, a.cfg.Alias)
 	if err != nil || !r.Msg.GetReadOnly() || !r.Msg.GetWasOpen() {
 		s.t.Fatalf("fence the server of a dead agent: %v, %v", r, err)
 	}
 	if err := <-w.done; err == nil {
-		s.t.Error("its clients were not cut off")
+		s.t.Error("clients were not disconnected")
 	}
-	if r, err = closeServer(1, a.cfg.Alias); err != nil || r.Msg.GetWasOpen() {
+	if r, err = fenceServer(1, a.cfg.Alias); err != nil || r.Msg.GetWasOpen() {
 		s.t.Errorf("fence it again: %v, %v", r, err)
 	}
-	reopened(s, a)
-	if r, err = closeServer(1, a.cfg.Alias); err != nil || !r.Msg.GetWasOpen() {
+	checkReopen(s, a)
+	if r, err = fenceServer(1, a.cfg.Alias); err != nil || !r.Msg.GetWasOpen() {
 		s.t.Errorf("fence it once more: %v, %v", r, err)
 	}
-	a.start() // nobody has replaced it meanwhile
-	a.wait("the reign to go on", holdsLease)
-	a.wait("the reign to go on", func(st *tabletv1.FullStatus) bool { return !st.GetFenced() })
+	a.start() // it is still the shard's primary
+	a.wait("the lease to be reacquired", holdsLease)
+	a.wait("the server to be unfenced", func(st *tabletv1.FullStatus) bool { return !st.GetFenced() })
 }
 
-// reopened opens a server that was fenced from outside, unless it was restarted in between.
-func reopened(s *shard, m *member) {
+// checkReopen verifies that a remotely fenced server can be reopened unless it has restarted since.
+func checkReopen(s *shard, m *member) {
 	s.t.Helper()
 	addr, admin := net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), fence.Account{User: s.creds.DBA.User, Password: s.creds.DBA.Password}
 	if err := fence.Reopen(s.t.Context(), addr, admin, time.Hour); !errors.Is(err, fence.ErrRestarted) {
-		s.t.Errorf("a server that does not run for so long: %v", err)
+		s.t.Errorf("reopen a server with too short an uptime: %v", err)
 	}
 	if err := fence.Reopen(s.t.Context(), addr, admin, 0); err != nil {
 		s.t.Fatal(err)
@@ -300,8 +298,8 @@ func reopened(s *shard, m *member) {
 	s.mustExec(m, "INSERT INTO t VALUES ()")
 }
 
-// revoked stops a receiver, as whoever ends a reign does, and asks for the tablet's word afterwards.
-func revoked(s *shard) {
+// checkRevocation stops a receiver, as a reparent does, and verifies that the tablet then refuses lease grants.
+func checkRevocation(s *shard) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	a, b := s.tablets[0], s.tablets[1]
@@ -314,17 +312,17 @@ func revoked(s *shard) {
 		return r.Msg
 	}
 	if r := ask(1, "zone1-999"); r.ConfirmedFor != nil {
-		s.t.Errorf("the reign of somebody whom the record does not name: %v", r)
+		s.t.Errorf("lease granted to a tablet that is not the primary: %v", r)
 	}
-	if r := ask(1, a.cfg.Alias); r.GetConfirmedFor().AsDuration() != reign.Promise || r.Refusal != nil {
+	if r := ask(1, a.cfg.Alias); r.GetConfirmedFor().AsDuration() != reign.GrantTTL || r.Refusal != nil {
 		s.t.Errorf("before: %v", r)
 	}
 	stop, err := b.client.StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)}))
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	if left := stop.Msg.GetConfirmedFor(); stop.Msg.ConfirmedFor == nil || left.AsDuration() > reign.Promise {
-		s.t.Errorf("it is bound for %v", left)
+	if left := stop.Msg.GetConfirmedFor(); stop.Msg.ConfirmedFor == nil || left.AsDuration() > reign.GrantTTL {
+		s.t.Errorf("remaining grant time is %v", left)
 	}
 	if _, err := b.client.StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
@@ -336,23 +334,23 @@ func revoked(s *shard) {
 			b.wait("the agent to be back", func(st *tabletv1.FullStatus) bool { return st.GetLease().GetRevokedTerm() == 1 })
 		}
 		if r := ask(1, a.cfg.Alias); r.ConfirmedFor != nil || r.GetRefusal() == "" || r.NewerTerm != nil {
-			s.t.Errorf("it confirms what it has helped to end (restarted %s): %v", strconv.FormatBool(again), r)
+			s.t.Errorf("lease granted for a revoked term (restarted %s): %v", strconv.FormatBool(again), r)
 		}
 	}
-	forgotten(s)
+	checkAbandonedRevocation(s)
 	for _, term := range []uint64{2, 1 << 63} {
 		if r := ask(term, a.cfg.Alias); r.ConfirmedFor != nil || r.GetRefusal() == "" {
-			s.t.Errorf("the reign of term %d, which has not begun: %v", term, r)
+			s.t.Errorf("lease granted for term %d, which has not begun: %v", term, r)
 		}
 	}
 	if r := ask(1, a.cfg.Alias); r.ConfirmedFor == nil {
-		s.t.Errorf("the reign that goes on, after others were asked for: %v", r)
+		s.t.Errorf("lease refused for the current term after requests for invalid terms: %v", r)
 	}
-	fullDisk(s)
+	checkDemoteOnFullDisk(s)
 }
 
-// fullDisk has a primary told to end its reign whose disk takes nothing down: it says so, and gives its lease back for another to reign.
-func fullDisk(s *shard) {
+// checkDemoteOnFullDisk demotes a primary whose disk is full. It must report the error and release its lease so that another tablet can be promoted.
+func checkDemoteOnFullDisk(s *shard) {
 	s.t.Helper()
 	a := s.tablets[0]
 	a.wait("the lease", func(st *tabletv1.FullStatus) bool { return st.GetLease().GetHeld() })
@@ -362,17 +360,16 @@ func fullDisk(s *shard) {
 	}
 	_, err := a.client.Demote(s.t.Context(), connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
 	if err == nil || !strings.Contains(err.Error(), "no space left") {
-		s.t.Errorf("a demotion that could not be written down: %v", err)
+		s.t.Errorf("demotion that could not be persisted: %v", err)
 	}
-	a.wait("the lease to be given back", func(st *tabletv1.FullStatus) bool { return !st.GetLease().GetHeld() && st.GetFenced() })
+	a.wait("the lease to be released", func(st *tabletv1.FullStatus) bool { return !st.GetLease().GetHeld() && st.GetFenced() })
 	if err := os.Remove(full); err != nil {
 		s.t.Error(err)
 	}
 }
 
-// forgotten lets a receiver be stopped by somebody who then vanishes: it runs again by itself, and the reign that was not ended after
-// all has the tablet's word again.
-func forgotten(s *shard) {
+// checkAbandonedRevocation stops a receiver without completing a reparent. The agent must restart the receiver by itself and grant leases for the term again.
+func checkAbandonedRevocation(s *shard) {
 	s.t.Helper()
 	b := s.tablets[1]
 	if _, err := b.client.StopReceiver(s.t.Context(), connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
@@ -384,6 +381,6 @@ func forgotten(s *shard) {
 	})
 	r, err := b.client.ConfirmReign(s.t.Context(), connect.NewRequest(&tabletv1.ConfirmReignRequest{Alias: &s.tablets[0].cfg.Alias, Term: proto.Uint64(1)}))
 	if err != nil || r.Msg.ConfirmedFor == nil {
-		s.t.Errorf("it does not confirm a reign that goes on: %v, %v", r, err)
+		s.t.Errorf("lease refused after the term resumed: %v, %v", r, err)
 	}
 }

@@ -12,58 +12,58 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// replaceTime bounds one attempt to put a copy in the place of the server's data: its end, and the reading of its binary logs.
-const replaceTime = 12 * time.Minute
+// cloneInstallTimeout bounds one attempt to replace the server's data with a clone, including the shutdown and the scan of its binlogs.
+const cloneInstallTimeout = 12 * time.Minute
 
-// newRejoin makes the part that brings back a server whose history is not its primary's.
+// newRejoin creates the component that recovers a server whose history has diverged from the primary's.
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
-		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA, Tablet: tablet{a}, Log: a.log,
-		BeforeSwap: func() error { return repl.LosesData(a.memory) },
+		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA, Tablet: rejoinAdapter{a}, Log: a.log,
+		BeforeSwap: func() error { return repl.RecordDataLoss(a.stateFile) },
 	})
 }
 
-// tablet is what of the agent package rejoin uses.
-type tablet struct{ agent *Agent }
+// rejoinAdapter exposes the agent to package rejoin.
+type rejoinAdapter struct{ agent *Agent }
 
-func (t tablet) Admit(ctx context.Context, term uint64) error {
-	return (&service{agent: t.agent}).admit(ctx, term)
+func (t rejoinAdapter) CheckTerm(ctx context.Context, term uint64) error {
+	return (&service{agent: t.agent}).checkTerm(ctx, term)
 }
 
-func (t tablet) Peer(alias string) (*topov1.Tablet, error) { return t.agent.peer(alias) }
-func (t tablet) Look()                                     { t.agent.look() }
-func (t tablet) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServiceClient {
+func (t rejoinAdapter) Peer(alias string) (*topov1.Tablet, error) { return t.agent.peer(alias) }
+func (t rejoinAdapter) TriggerReconcile()                         { t.agent.triggerReconcile() }
+func (t rejoinAdapter) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	return t.agent.peers.Client(p)
 }
 
-func (t tablet) Follows() (rejoin.Primary, error) {
+func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 	a := t.agent
 	a.mu.Lock()
-	d := duty.Decide(a.cfg.Alias, a.view, a.keyspace, a.memory.State())
+	d := duty.ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
 	a.mu.Unlock()
-	if d.Task != duty.Follow {
-		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to follow: %s", d.Says())
+	if d.Role != duty.RoleReplica {
+		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to replicate from: %s", d.Describe())
 	}
 	return rejoin.Primary{Alias: d.Primary, Host: d.Host, Port: d.Port, Term: d.Term}, nil
 }
 
-// arrange finishes what has begun to replace the server's data. Other data may be those of another server altogether.
-func (a *Agent) arrange(ctx context.Context, d duty.Duty) error {
-	ctx, cancel := context.WithTimeout(ctx, replaceTime)
+// advanceClone continues a pending replacement of the server's data. The new data may come from a different server, so cached server state is discarded.
+func (a *Agent) advanceClone(ctx context.Context, d duty.DesiredState) error {
+	ctx, cancel := context.WithTimeout(ctx, cloneInstallTimeout)
 	defer cancel()
-	changed, err := a.rejoin.Arrange(ctx, d.Task == duty.Reign)
+	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == duty.RolePrimary)
 	if changed {
-		a.forgetServer()
+		a.resetServerCache()
 	}
 	return err
 }
 
-// forgetServer makes the next look find out anew what the server is.
-func (a *Agent) forgetServer() {
-	a.db.Forget()
-	a.door.Forget()
-	a.aside.Forget()
+// resetServerCache discards pooled connections and cached server state, so that the next reconcile pass detects the server again.
+func (a *Agent) resetServerCache() {
+	a.db.Reset()
+	a.accountLock.Invalidate()
+	a.fenceDB.Reset()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.repl, a.granted = nil, ""
+	a.repl, a.grantedDB = nil, ""
 }

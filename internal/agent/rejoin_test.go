@@ -17,8 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// extraOf reads the text of a file of saved transactions.
-func (m *member) extraOf(name string) string {
+// readErrantFile reads the text of a file of saved transactions.
+func (m *member) readErrantFile(name string) string {
 	m.t.Helper()
 	var text []byte
 	for {
@@ -33,10 +33,10 @@ func (m *member) extraOf(name string) string {
 	}
 }
 
-// inserted checks that a file has exactly one row of table shop.t, with the given key, besides the primary's heartbeats.
-func inserted(m *member, f *tabletv1.ExtraFile, key string) {
+// checkSavedInsert checks that a file has exactly one row of table shop.t, with the given key, besides the primary's heartbeats.
+func checkSavedInsert(m *member, f *tabletv1.ExtraFile, key string) {
 	m.t.Helper()
-	text := m.extraOf(f.GetName())
+	text := m.readErrantFile(f.GetName())
 	found := false
 	for _, table := range f.GetTables() {
 		switch table.GetName() {
@@ -56,7 +56,7 @@ func inserted(m *member, f *tabletv1.ExtraFile, key string) {
 	}
 }
 
-func (m *member) saveExtra(term uint64) *tabletv1.SaveExtraResponse {
+func (m *member) saveErrant(term uint64) *tabletv1.SaveExtraResponse {
 	m.t.Helper()
 	r, err := m.client.SaveExtra(m.t.Context(), connect.NewRequest(&tabletv1.SaveExtraRequest{Term: &term}))
 	if err != nil {
@@ -82,16 +82,16 @@ func (m *member) install(term uint64, id string) error {
 	return err
 }
 
-// joined waits until a copy is in use and the old data are gone.
-func (m *member) joined(primary *member, acks bool) {
+// waitJoined waits until the server replicates on the cloned data and the old data has been discarded.
+func (m *member) waitJoined(primary *member, acks bool) {
 	m.t.Helper()
-	m.wait("the tablet to replicate on its copy", func(st *tabletv1.FullStatus) bool {
+	m.wait("the tablet to replicate after the clone", func(st *tabletv1.FullStatus) bool {
 		return st.GetClone().GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_DONE && replicating(primary, acks)(st)
 	})
 }
 
-// same waits until all have the same rows.
-func (s *shard) same(tablets ...*member) {
+// waitSameRows waits until all the tablets have the same rows.
+func (s *shard) waitSameRows(tablets ...*member) {
 	s.t.Helper()
 	sum := func(m *member) string {
 		r, err := m.dba(s.creds).Query(s.t.Context(), "CHECKSUM TABLE shop.t")
@@ -106,85 +106,83 @@ func (s *shard) same(tablets ...*member) {
 	}
 }
 
-// TestErrantReplica lets a replica write a row of its own, refuses to lose it, saves it, and replaces the replica's data by a copy of
-// another's: while donors die, the agent is restarted, and other copies are asked for.
+// TestErrantReplica writes an errant row on a replica and verifies that a clone is not installed until the row is saved. It also interrupts clones by killing the donor, restarting the agent and requesting other clones.
 func TestErrantReplica(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, c := s.tablets[1], s.tablets[2]
-			s.same(a, b, c)
-			if r := c.saveExtra(1); r.GetExtra() != "" || r.File != nil {
-				t.Errorf("a replica like any other has transactions of its own: %v", r)
+			s.waitSameRows(a, b, c)
+			if r := c.saveErrant(1); r.GetExtra() != "" || r.File != nil {
+				t.Errorf("a healthy replica has errant transactions: %v", r)
 			}
-			errant(s, c)
-			brokenOff(s, b, c)
+			writeErrantRow(s, c)
+			checkInterruptedClones(s, b, c)
 			if st := c.clone(1, "good", b); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY || st.GetTotalBytes() == 0 {
 				t.Fatalf("the copy: %v", st)
 			}
-			if err := c.install(1, "good"); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "in no file") {
-				t.Errorf("the row that only this server has was to be thrown away: %v", err)
+			if err := c.install(1, "good"); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "not been saved") {
+				t.Errorf("the install did not refuse to discard the errant row: %v", err)
 			}
-			r := c.saveExtra(1)
+			r := c.saveErrant(1)
 			if r.File == nil || r.Unsaved != nil {
 				t.Fatalf("the row was not saved: %v", r)
 			}
-			inserted(c, r.GetFile(), "99")
-			if again := c.saveExtra(1); again.GetFile().GetName() != r.GetFile().GetName() {
+			checkSavedInsert(c, r.GetFile(), "99")
+			if again := c.saveErrant(1); again.GetFile().GetName() != r.GetFile().GetName() {
 				t.Errorf("saved twice: %v", again)
 			}
 			if err := c.install(1, "good"); err != nil {
 				t.Fatal(err)
 			}
-			c.joined(a, true)
+			c.waitJoined(a, true)
 			s.mustExec(a, "INSERT INTO t VALUES (3)")
-			s.same(a, b, c)
+			s.waitSameRows(a, b, c)
 			if st := c.status(); st.GetExtra().GetFiles() != 1 || st.GetExtra().GetNewest() != r.GetFile().GetName() {
-				t.Errorf("the status says %v", st.GetExtra())
+				t.Errorf("status reports %v", st.GetExtra())
 			}
-			if r := c.saveExtra(1); r.GetExtra() != "" {
-				t.Errorf("the copy has transactions of its own: %v", r)
+			if r := c.saveErrant(1); r.GetExtra() != "" {
+				t.Errorf("the clone has errant transactions: %v", r)
 			}
-			secondLife(s, a, b, c)
+			checkPromoteClone(s, a, b, c)
 		})
 	}
 }
 
-// TestRowInTheLastMoment lets a replica write a row of its own when all that it had before has been compared, and its data are already told to
-// go; on MariaDB it has replicated on since. The agent is killed there: the one that comes then finds the row, saves it, and goes on.
-func TestRowInTheLastMoment(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s, a := startReign(t, family, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+// TestErrantWriteDuringCloneInstall kills the agent after the errant transaction check has passed and the install is recorded, and then writes an errant row. On MariaDB, replication also continues past that row. The restarted agent must find the row, save it and finish the install.
+func TestErrantWriteDuringCloneInstall(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, c := s.tablets[1], s.tablets[2]
-			s.same(a, b, c)
+			s.waitSameRows(a, b, c)
 			if st := c.clone(1, "late", b); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
 				t.Fatalf("the copy: %v", st)
 			}
-			if r := c.saveExtra(1); r.GetExtra() != "" {
-				t.Fatalf("it has transactions of its own already: %v", r)
+			if r := c.saveErrant(1); r.GetExtra() != "" {
+				t.Fatalf("the replica already has errant transactions: %v", r)
 			}
 			c.kill()
-			toldToGo(t, c)
-			errant(s, c)
-			if family == servers.MariaDB {
-				overtake(s, a, c)
+			markCloneSwapping(t, c)
+			writeErrantRow(s, c)
+			if flavor == servers.MariaDB {
+				skipConflictingGTID(s, a, c)
 			}
 			c.start()
-			c.joined(a, true)
+			c.waitJoined(a, true)
 			s.mustExec(a, "INSERT INTO t VALUES (3)")
-			s.same(a, b, c)
+			s.waitSameRows(a, b, c)
 			r, err := c.client.ListExtra(t.Context(), connect.NewRequest(&tabletv1.ListExtraRequest{}))
 			if err != nil || len(r.Msg.GetFiles()) != 1 {
-				t.Fatalf("the row is in no file, or in several: %v, %v", r, err)
+				t.Fatalf("want the row in exactly one file: %v, %v", r, err)
 			}
-			inserted(c, r.Msg.GetFiles()[0], "99")
+			checkSavedInsert(c, r.Msg.GetFiles()[0], "99")
 		})
 	}
 }
 
-// toldToGo brings the record of a copy to where InstallClone ends.
-func toldToGo(t *testing.T, m *member) {
+// markCloneSwapping edits the clone record to the state in which InstallClone leaves it.
+func markCloneSwapping(t *testing.T, m *member) {
 	t.Helper()
 	path := filepath.Join(m.cfg.Dir, "clone.json")
 	before, err := os.ReadFile(path)
@@ -200,8 +198,8 @@ func toldToGo(t *testing.T, m *member) {
 	}
 }
 
-// overtake lets a MariaDB replica pass over the primary's transaction that has the number of its own one, and replicate what comes then.
-func overtake(s *shard, primary, replica *member) {
+// skipConflictingGTID makes a MariaDB replica skip the primary's transaction that has the same sequence number as its errant one, and replicate the later ones.
+func skipConflictingGTID(s *shard, primary, replica *member) {
 	s.t.Helper()
 	s.mustExec(primary, "INSERT INTO t VALUES (2)")
 	ask := func(db *dba.DB, sql string) string {
@@ -230,11 +228,11 @@ func overtake(s *shard, primary, replica *member) {
 	})
 }
 
-// errant writes a row on a replica, as somebody with too many rights would.
-func errant(s *shard, m *member) {
+// writeErrantRow writes a row directly on a replica, as a privileged user could.
+func writeErrantRow(s *shard, m *member) {
 	s.t.Helper()
 	statements := []string{"INSERT INTO shop.t VALUES (99)"}
-	if m.server().Binary().Family == servers.MySQL {
+	if m.server().Binary().FlavorName == servers.MySQL {
 		statements = []string{"SET GLOBAL super_read_only = OFF", statements[0], "SET GLOBAL super_read_only = ON"}
 	}
 	err := m.dba(s.creds).Session(s.t.Context(), func(c *dba.Conn) error { return c.Exec(s.t.Context(), statements...) })
@@ -243,11 +241,10 @@ func errant(s *shard, m *member) {
 	}
 }
 
-// brokenOff ends copies in the middle: the donor's server dies, the own agent is restarted, the copy is given up. Each time the tablet has
-// its own data, and another copy may begin.
-func brokenOff(s *shard, donor, m *member) {
+// checkInterruptedClones interrupts clones by killing the donor's server, restarting the recipient's agent and abandoning the clone. Each time the tablet must keep its data and accept a new clone.
+func checkInterruptedClones(s *shard, donor, m *member) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	begin := func(id string) {
 		_, err := m.client.Clone(ctx, connect.NewRequest(&tabletv1.CloneRequest{Term: proto.Uint64(1), Id: &id, Donor: &donor.cfg.Alias}))
@@ -255,7 +252,7 @@ func brokenOff(s *shard, donor, m *member) {
 			s.t.Fatal(err)
 		}
 	}
-	over := func(id string, phases ...tabletv1.ClonePhase) {
+	waitFinished := func(id string, phases ...tabletv1.ClonePhase) {
 		s.t.Helper()
 		m.wait("the end of "+id, func(st *tabletv1.FullStatus) bool {
 			for _, p := range phases {
@@ -269,40 +266,40 @@ func brokenOff(s *shard, donor, m *member) {
 			s.t.Errorf("after %s the tablet has %s rows", id, n)
 		}
 	}
-	// A copy that is quicker than what breaks it off is ready.
-	const wrecked, complete = tabletv1.ClonePhase_CLONE_PHASE_FAILED, tabletv1.ClonePhase_CLONE_PHASE_READY
+	// A clone may finish before it is interrupted.
+	const phaseFailed, phaseReady = tabletv1.ClonePhase_CLONE_PHASE_FAILED, tabletv1.ClonePhase_CLONE_PHASE_READY
 	begin("donor dies")
 	if err := donor.server().Kill(); err != nil {
 		s.t.Fatal(err)
 	}
-	over("donor dies", wrecked, complete)
+	waitFinished("donor dies", phaseFailed, phaseReady)
 	donor.wait("the donor to be back", replicating(s.tablets[0], true))
 	begin("agent restarts")
 	m.kill()
 	m.start()
 	m.wait("the agent to know its role", func(st *tabletv1.FullStatus) bool { return st.Fenced != nil })
-	over("agent restarts", wrecked, complete)
+	waitFinished("agent restarts", phaseFailed, phaseReady)
 	begin("given up")
 	if _, err := m.client.AbandonClone(ctx, connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: proto.String("given up")})); err != nil {
 		s.t.Fatal(err)
 	}
-	over("given up", wrecked)
+	waitFinished("given up", phaseFailed)
 }
 
-// secondLife makes a server that was copied the primary: who was there before follows it.
-func secondLife(s *shard, a, b, c *member) {
+// checkPromoteClone promotes the cloned server and verifies that the other tablets replicate from it.
+func checkPromoteClone(s *shard, a, b, c *member) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	if _, err := a.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
 	}
-	s.same(a, c)
+	s.waitSameRows(a, c)
 	s.setPrimary(2, c.cfg.Alias)
 	c.wait("the copied server to open", writable)
 	s.mustExec(c, "INSERT INTO t VALUES (4)")
 	for _, m := range []*member{a, b} {
-		m.wait("to follow the copied server", replicating(c, true))
+		m.wait("replication from the cloned server", replicating(c, true))
 	}
-	s.same(c, a, b)
+	s.waitSameRows(c, a, b)
 }

@@ -6,19 +6,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 )
 
-// restoreSetup puts back what nothing works without. An adopted server's number is left to its owner. A server whose files were deleted may take its tables for
-// dropped, and is left as it is.
+// restoreSetup restores the sidecar tables and the server_id if they were changed. It does not change the server_id of an adopted server. It skips a server whose data directory was deleted, because that server may report its tables as dropped.
 func (a *Agent) restoreSetup(ctx context.Context, rp *repl.Repl, database string) error {
 	id := uint32(0)
 	if a.srv != nil {
-		if !a.srv.Initialised() {
+		if !a.srv.Initialized() {
 			return nil
 		}
 		id = a.srv.ID()
 	}
-	wrong, err := a.ways.Restore(ctx, rp.Flavor(), database, id)
-	for _, what := range wrong {
-		a.log.Warn("setup_restored", "reason", what)
+	problems, err := a.provisioner.Restore(ctx, rp.Flavor(), database, id)
+	for _, problem := range problems {
+		a.log.Warn("setup_restored", "reason", problem)
 	}
 	return err
 }

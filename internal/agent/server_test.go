@@ -40,33 +40,32 @@ func exec(ctx context.Context, c *client.Conn, sql string) error {
 	return err
 }
 
-// TestServerOfOwn looks at what an agent makes of a fresh server: accounts with no more than they need, nobody else who may
-// log in, a sidecar that is mended, replication that a restart of the agent leaves alone.
-func TestServerOfOwn(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s := startShard(t, family, 2)
+// TestManagedServer checks how an agent manages a new server: accounts have minimal privileges, default accounts cannot log in, the sidecar schema is repaired, and an agent restart does not disturb replication.
+func TestManagedServer(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := startShard(t, flavor, 2)
 			p, r := s.tablets[0], s.tablets[1]
 			s.setPrimary(1, p.cfg.Alias)
 			p.wait("the primary to open", writable)
-			appRights(s, p)
-			noOtherWayIn(s, p)
-			mendSidecar(s, p)
+			checkAppPrivileges(s, p)
+			checkDefaultAccountsLocked(s, p)
+			checkSidecarUpgrade(s, p)
 			r.wait("replication", replicating(p, true))
-			replicaUntouched(s, p, r)
-			losesData(s, p, r)
-			restoresSetup(s, p, r)
-			endpoints(s, p)
-			hungServer(s, r)
-			describes(s, p)
-			heldBeat(s, p)
-			losesPrimary(s, p)
+			checkReplicaUntouched(s, p, r)
+			checkReplicaDataLoss(s, p, r)
+			checkSetupRestored(s, p, r)
+			checkHTTPEndpoints(s, p)
+			checkHungServer(s, r)
+			checkSchemaAndExecute(s, p)
+			checkDemoteWithBlockedHeartbeat(s, p)
+			checkPrimaryDataLoss(s, p)
 		})
 	}
 }
 
-// appRights tries as an application what it may do and what it must not.
-func appRights(s *shard, m *member) {
+// checkAppPrivileges runs allowed and forbidden statements as the application account.
+func checkAppPrivileges(s *shard, m *member) {
 	s.t.Helper()
 	c, err := s.app(m, "shop")
 	if err != nil {
@@ -95,8 +94,8 @@ func appRights(s *shard, m *member) {
 	}
 }
 
-// noOtherWayIn tries the accounts that a fresh server has.
-func noOtherWayIn(s *shard, m *member) {
+// checkDefaultAccountsLocked verifies that the default accounts of a new server cannot log in.
+func checkDefaultAccountsLocked(s *shard, m *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort))
@@ -114,8 +113,8 @@ func noOtherWayIn(s *shard, m *member) {
 	}
 }
 
-// mendSidecar takes a column and an index away, as an older release would not have them; the next agent adds them.
-func mendSidecar(s *shard, m *member) {
+// checkSidecarUpgrade drops a column and an index to imitate an older release. The restarted agent must add them.
+func checkSidecarUpgrade(s *shard, m *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	db := m.dba(s.creds)
@@ -128,35 +127,35 @@ func mendSidecar(s *shard, m *member) {
 	before := m.status().GetServer()
 	m.kill()
 	m.start()
-	m.wait("the sidecar to be mended", func(*tabletv1.FullStatus) bool {
+	m.wait("the sidecar to be repaired", func(*tabletv1.FullStatus) bool {
 		r, err := db.Query(ctx, "SELECT conn_id FROM _pelorus.redo FORCE INDEX (created_at)")
 		return err == nil && len(r.Rows) == 0
 	})
 	after := m.wait("the agent to know its role", func(st *tabletv1.FullStatus) bool { return st.Fenced != nil && !st.GetFenced() })
 	if !writable(after) || after.GetServer().GetPid() != before.GetPid() {
-		s.t.Errorf("mending the sidecar changed the server's role: %v", after.GetServer())
+		s.t.Errorf("repairing the sidecar changed the server's role: %v", after.GetServer())
 	}
 }
 
-// losesData deletes the replica's files while its server runs: that is said, and when the server ends it begins anew.
-func losesData(s *shard, p, r *member) {
+// checkReplicaDataLoss deletes a running replica's data directory. The agent must report it, and reinitialize the server after it exits.
+func checkReplicaDataLoss(s *shard, p, r *member) {
 	s.t.Helper()
 	uuid := r.status().GetServer().GetServerUuid()
 	if err := os.RemoveAll(r.server().DataDir()); err != nil {
 		s.t.Fatal(err)
 	}
-	// MySQL ends by itself when it needs a file, which may be at once.
-	r.wait("the loss to be told, or another server", func(st *tabletv1.FullStatus) bool {
+	// MySQL exits as soon as it needs a deleted file, which may be immediately.
+	r.wait("the loss to be reported, or a new server", func(st *tabletv1.FullStatus) bool {
 		return strings.Contains(st.GetServer().GetLastError(), "was deleted") || st.GetServer().GetServerUuid() != uuid
 	})
 	if err := r.server().Kill(); err != nil {
 		s.t.Fatal(err)
 	}
-	r.wait("a new server that follows", replicating(p, true))
+	r.wait("a new server that replicates", replicating(p, true))
 }
 
-// losesPrimary kills the primary's server and deletes its files: an empty server does not take its place.
-func losesPrimary(s *shard, p *member) {
+// checkPrimaryDataLoss deletes the primary's data directory and kills the server. The agent must not start an empty server as primary.
+func checkPrimaryDataLoss(s *shard, p *member) {
 	s.t.Helper()
 	server := p.server()
 	if err := os.RemoveAll(server.DataDir()); err != nil {
@@ -165,19 +164,19 @@ func losesPrimary(s *shard, p *member) {
 	if err := server.Kill(); err != nil {
 		s.t.Fatal(err)
 	}
-	p.wait("the refusal to begin anew", func(st *tabletv1.FullStatus) bool {
+	p.wait("the refusal to reinitialize", func(st *tabletv1.FullStatus) bool {
 		return !st.GetServer().GetRunning() && strings.Contains(st.GetServer().GetLastError(), "is gone")
 	})
-	if server.Initialised() {
-		s.t.Error("the primary's data directory was made anew")
+	if server.Initialized() {
+		s.t.Error("the primary's data directory was reinitialized")
 	}
 }
 
-// heldBeat ends a reign while somebody's lock holds up the heartbeat, which must not come after the final position.
-func heldBeat(s *shard, m *member) {
+// checkDemoteWithBlockedHeartbeat demotes the primary while a lock blocks its heartbeat. The heartbeat must not commit after the final position.
+func checkDemoteWithBlockedHeartbeat(s *shard, m *member) {
 	s.t.Helper()
 	ctx, db := s.t.Context(), m.dba(s.creds)
-	beating := func(*tabletv1.FullStatus) bool {
+	heartbeatRunning := func(*tabletv1.FullStatus) bool {
 		r, err := db.Query(ctx, "SHOW FULL PROCESSLIST")
 		if err != nil {
 			s.t.Fatal(err)
@@ -191,7 +190,7 @@ func heldBeat(s *shard, m *member) {
 		if err := c.Exec(ctx, "FLUSH TABLES WITH READ LOCK"); err != nil {
 			return err
 		}
-		m.wait("a heartbeat to be held up", beating)
+		m.wait("a heartbeat to be held up", heartbeatRunning)
 		d, err := m.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
 		if err != nil {
 			return err
@@ -202,36 +201,36 @@ func heldBeat(s *shard, m *member) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	m.wait("the heartbeat to be over", func(st *tabletv1.FullStatus) bool { return !beating(st) })
+	m.wait("the heartbeat to be over", func(st *tabletv1.FullStatus) bool { return !heartbeatRunning(st) })
 	if at := m.status().GetServer().GetExecuted(); at != final {
-		s.t.Errorf("the reign ended at %s, and then the server is at %s", final, at)
+		s.t.Errorf("the final position was %s, but the server advanced to %s", final, at)
 	}
 }
 
-// restoresSetup drops the sidecar of the primary, and with it that of its replica, and gives the replica the primary's number.
-func restoresSetup(s *shard, p, r *member) {
+// checkSetupRestored drops the sidecar database on the primary, and thereby on the replica, and gives the replica the primary's server_id. The agents must repair both.
+func checkSetupRestored(s *shard, p, r *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	if err := p.dba(s.creds).Exec(ctx, "DROP DATABASE _pelorus"); err != nil {
 		s.t.Fatal(err)
 	}
-	p.wait("the reign to be written again", func(st *tabletv1.FullStatus) bool {
+	p.wait("the term marker to be written again", func(st *tabletv1.FullStatus) bool {
 		return writable(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
 	})
-	r.wait("the reign's way to the replica, as one with its source's number leaves out what it receives", func(st *tabletv1.FullStatus) bool {
+	r.wait("the term marker to replicate, before a duplicate server_id makes the replica skip it", func(st *tabletv1.FullStatus) bool {
 		return st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
 	})
-	number := r.status().GetServer().GetServerId()
+	serverID := r.status().GetServer().GetServerId()
 	taken := fmt.Sprintf("SET GLOBAL server_id = %d", p.status().GetServer().GetServerId())
 	if err := r.dba(s.creds).Exec(ctx, taken, "STOP REPLICA", "START REPLICA"); err != nil {
 		s.t.Fatal(err)
 	}
-	r.wait("the replica to have its number back and to follow", func(st *tabletv1.FullStatus) bool {
-		return st.GetServer().GetServerId() == number && replicating(p, true)(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
+	r.wait("the replica to regain its server_id and replicate", func(st *tabletv1.FullStatus) bool {
+		return st.GetServer().GetServerId() == serverID && replicating(p, true)(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
 	})
 }
 
-// dumpThreads are the ids of the connections by which replicas read the binary log.
+// dumpThreads returns the connection IDs of the binlog dump threads.
 func dumpThreads(s *shard, db *dba.DB) string {
 	s.t.Helper()
 	r, err := db.Query(s.t.Context(), "SELECT GROUP_CONCAT(id ORDER BY id) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
@@ -241,7 +240,7 @@ func dumpThreads(s *shard, db *dba.DB) string {
 	return r.Text(0, 0)
 }
 
-func replicaUntouched(s *shard, p, r *member) {
+func checkReplicaUntouched(s *shard, p, r *member) {
 	s.t.Helper()
 	db := p.dba(s.creds)
 	before := dumpThreads(s, db)
@@ -253,8 +252,8 @@ func replicaUntouched(s *shard, p, r *member) {
 	}
 }
 
-// endpoints asks what people and Prometheus ask.
-func endpoints(s *shard, m *member) {
+// checkHTTPEndpoints checks /healthz and /metrics.
+func checkHTTPEndpoints(s *shard, m *member) {
 	s.t.Helper()
 	m.wait("readiness", func(*tabletv1.FullStatus) bool {
 		res, err := http.Get("http://" + m.cfg.Listen + "/healthz")
@@ -280,8 +279,8 @@ func endpoints(s *shard, m *member) {
 	}
 }
 
-// hungServer stops a server's process for a while: its agent goes on reporting, and reports the server's state as unknown.
-func hungServer(s *shard, m *member) {
+// checkHungServer suspends the server process. The agent must keep publishing status and report the server's state as unknown.
+func checkHungServer(s *shard, m *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
 	defer cancel()
@@ -303,7 +302,7 @@ func hungServer(s *shard, m *member) {
 		}
 		silent++
 		if st.Server.ReadOnly != nil || st.Replication != nil || st.Term == nil {
-			s.t.Errorf("what a hung server is said to be: %v", st)
+			s.t.Errorf("unexpected status of a hung server: %v", st)
 		}
 	}
 	if silent < 3 {
@@ -315,7 +314,7 @@ func hungServer(s *shard, m *member) {
 	m.wait("the server to answer again", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
 }
 
-func describes(s *shard, m *member) {
+func checkSchemaAndExecute(s *shard, m *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	s.mustExec(m, "CREATE TABLE things (a INT NOT NULL, b VARCHAR(20), c INT AS (a + 1) VIRTUAL, n INT AUTO_INCREMENT, PRIMARY KEY (a, n), KEY (n))")
@@ -341,15 +340,15 @@ func describes(s *shard, m *member) {
 	}
 }
 
-// TestAdopt looks after a server that somebody else has started.
+// TestAdopt runs an agent for a server that was started externally.
 func TestAdopt(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			own := servers.Start(t, family)
-			s := startShard(t, family, 0)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			own := servers.Start(t, flavor)
+			s := startShard(t, flavor, 0)
 			db := dba.Open(dba.Config{Network: "unix", Addr: own.Socket, User: "root"})
 			defer db.Close()
-			grantDBA(t, db, family, s.creds)
+			grantDBA(t, db, flavor, s.creds)
 			m := s.add(0)
 			m.cfg.Adopt, m.cfg.ServerBinary, m.cfg.ServerPort = own.Socket, "", own.Port
 			m.start()
@@ -358,8 +357,8 @@ func TestAdopt(t *testing.T) {
 				return st.GetServer().GetResponding() && st.Server.ReadOnly != nil && !st.GetServer().GetReadOnly() && !st.GetFenced() && st.Server.Running == nil && st.OwnType != nil
 			})
 			s.setPrimary(1, m.cfg.Alias)
-			// It was open to applications all the while.
-			m.wait("the tablet to reign", func(st *tabletv1.FullStatus) bool {
+			// The server stayed writable for applications throughout.
+			m.wait("the tablet to become primary", func(st *tabletv1.FullStatus) bool {
 				return writable(st) && st.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY
 			})
 			s.mustExec(m, "CREATE TABLE t (id INT PRIMARY KEY)")
@@ -370,11 +369,11 @@ func TestAdopt(t *testing.T) {
 	}
 }
 
-// grantDBA is what a person does before a server is adopted.
-func grantDBA(t *testing.T, db *dba.DB, family string, creds credentials.Credentials) {
+// grantDBA creates the DBA account, as an operator does before adopting a server.
+func grantDBA(t *testing.T, db *dba.DB, flavor string, creds credentials.Credentials) {
 	t.Helper()
 	plugin := "IDENTIFIED BY"
-	if family == servers.MySQL {
+	if flavor == servers.MySQL {
 		plugin = "IDENTIFIED WITH caching_sha2_password BY"
 	}
 	err := db.Exec(t.Context(), "CREATE USER '"+creds.DBA.User+"'@'%' "+plugin+" '"+creds.DBA.Password+"'", "GRANT ALL ON *.* TO '"+creds.DBA.User+"'@'%' WITH GRANT OPTION")
@@ -391,22 +390,22 @@ func TestConfigValidate(t *testing.T) {
 		t.Fatalf("a good configuration: %v", err)
 	}
 	for name, change := range map[string]func(*Config){
-		"alias":             func(c *Config) { c.Alias = "zone1" },
-		"keyspace":          func(c *Config) { c.Keyspace = "mysql" },
-		"shard":             func(c *Config) { c.Shard = "80-40" },
-		"type":              func(c *Config) { c.Type = "primary" },
-		"directory":         func(c *Config) { c.Dir = "data" },
-		"listen":            func(c *Config) { c.Listen = "15100" },
-		"host":              func(c *Config) { c.Host = "" },
-		"etcd":              func(c *Config) { c.Etcd = nil },
-		"credentials":       func(c *Config) { c.Credentials = "" },
-		"binary":            func(c *Config) { c.ServerBinary = "mysqld" },
-		"port":              func(c *Config) { c.ServerPort = 0 },
-		"adopt and start":   func(c *Config) { c.Adopt = "/run/mysqld.sock" },
-		"heartbeat":         func(c *Config) { c.HeartbeatInterval = time.Hour },
-		"no such field":     func(c *Config) { c.HideStatusFields = "11,12.99" },
-		"status too seldom": func(c *Config) { c.StatusInterval = time.Second },
-		"keeps too seldom":  func(c *Config) { c.KeepInterval = 2 * time.Hour },
+		"alias":                       func(c *Config) { c.Alias = "zone1" },
+		"keyspace":                    func(c *Config) { c.Keyspace = "mysql" },
+		"shard":                       func(c *Config) { c.Shard = "80-40" },
+		"type":                        func(c *Config) { c.Type = "primary" },
+		"directory":                   func(c *Config) { c.Dir = "data" },
+		"listen":                      func(c *Config) { c.Listen = "15100" },
+		"host":                        func(c *Config) { c.Host = "" },
+		"etcd":                        func(c *Config) { c.Etcd = nil },
+		"credentials":                 func(c *Config) { c.Credentials = "" },
+		"binary":                      func(c *Config) { c.ServerBinary = "mysqld" },
+		"port":                        func(c *Config) { c.ServerPort = 0 },
+		"adopt and start":             func(c *Config) { c.Adopt = "/run/mysqld.sock" },
+		"heartbeat":                   func(c *Config) { c.HeartbeatInterval = time.Hour },
+		"no such field":               func(c *Config) { c.HideStatusFields = "11,12.99" },
+		"status interval too long":    func(c *Config) { c.StatusInterval = time.Second },
+		"reconcile interval too long": func(c *Config) { c.ReconcileInterval = 2 * time.Hour },
 	} {
 		c := good
 		change(&c)
@@ -416,34 +415,33 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// TestDemoteDownServer: an agent that sees that its server is down does not call it the primary any more once it was demoted, so that
-// nobody has to fence it.
+// TestDemoteDownServer verifies that after a demotion the agent stops reporting a stopped server as primary, so that the server needs no remote fence.
 func TestDemoteDownServer(t *testing.T) {
-	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: filepath.Join(t.TempDir(), "server"), Binary: servers.Binary(t, servers.Families()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 1})
+	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: filepath.Join(t.TempDir(), "server"), Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{cfg: Config{Alias: "zone1-101"}, srv: srv, own: topov1.TabletType_TABLET_TYPE_PRIMARY, decided: true}
-	if a.memory, err = memory.Open(t.TempDir()); err != nil {
+	a := &Agent{cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true}
+	if a.stateFile, err = memory.Open(t.TempDir()); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.memory.Change(func(st *memory.State) { st.Term = 4 }); err != nil {
+	if err := a.stateFile.Update(func(st *memory.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
 	_, err = (&service{agent: a}).Demote(t.Context(), connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(4)}))
-	if connect.CodeOf(err) != connect.CodeUnavailable || a.own != topov1.TabletType_TABLET_TYPE_SPARE || a.fenceReason == "" || !a.demoted(4) {
-		t.Errorf("%v; it is %v, fenced because %q, and remembers %+v", err, a.own, a.fenceReason, a.memory.State())
+	if connect.CodeOf(err) != connect.CodeUnavailable || a.ownType != topov1.TabletType_TABLET_TYPE_SPARE || a.fenceReason == "" || !a.demoted(4) {
+		t.Errorf("error %v, type %v, fence reason %q, persistent state %+v", err, a.ownType, a.fenceReason, a.stateFile.State())
 	}
 }
 
-// TestDemoteDeadServer holds that a demotion is remembered although the server never answered, and taken back the same way.
+// TestDemoteDeadServer verifies that a demotion and its rollback are persisted even if the server has never responded.
 func TestDemoteDeadServer(t *testing.T) {
 	a := &Agent{cfg: Config{Alias: "zone1-101", Dir: t.TempDir()}, op: make(chan struct{}, 1), wake: make(chan struct{}, 1)}
 	var err error
-	if a.memory, err = memory.Open(a.cfg.Dir); err != nil {
+	if a.stateFile, err = memory.Open(a.cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.memory.Change(func(st *memory.State) { st.Term = 4 }); err != nil {
+	if err := a.stateFile.Update(func(st *memory.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
 	s := &service{agent: a}
@@ -455,14 +453,14 @@ func TestDemoteDeadServer(t *testing.T) {
 			_, err = s.UndoDemote(t.Context(), connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(4)}))
 		}
 		if connect.CodeOf(err) != connect.CodeUnavailable {
-			t.Errorf("demoted %v: error %v, want one that says that the server has not answered", demoted, err)
+			t.Errorf("demoted %v: error %v, want Unavailable", demoted, err)
 		}
 		again, err := memory.Open(a.cfg.Dir)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if st := again.State(); st.Term != 4 || st.Demoted(4) != demoted {
-			t.Errorf("the agent remembers %+v, want term 4 demoted: %v", st, demoted)
+			t.Errorf("persistent state is %+v, want term 4 demoted: %v", st, demoted)
 		}
 	}
 }

@@ -23,36 +23,35 @@ import (
 )
 
 const (
-	// operationTime bounds an operation whose request has no deadline of its own.
-	operationTime = 60 * time.Second
-	// promoteWait is how long a promotion waits for received transactions unless the request says otherwise.
-	promoteWait = 30 * time.Second
-	// openWait is how long a promotion waits for the server to open: longer only when redo must be committed first, and that
-	// may need the replicas that are repointed after the promotion has answered.
-	openWait = 2 * time.Second
-	// defaultRows bounds ExecuteSql unless the request sets a limit.
-	defaultRows = 1000
+	// operationTimeout bounds an operation whose request has no deadline of its own.
+	operationTimeout = 60 * time.Second
+	// defaultPromoteTimeout is how long a promotion waits for the relay log to be applied unless the request sets a timeout.
+	defaultPromoteTimeout = 30 * time.Second
+	// enableWritesTimeout is how long a promotion waits for the server to become writable. It is exceeded only when redo records must be committed first. Those commits may need ACKs from replicas that are repointed only after Promote returns.
+	enableWritesTimeout = 2 * time.Second
+	// defaultMaxRows bounds ExecuteSql unless the request sets a limit.
+	defaultMaxRows = 1000
 )
 
-// service answers the agent's calls. Operations are serialised; calls that only look are not.
+// service implements the agent's RPCs. Operations on the server are serialized, while read-only RPCs run concurrently.
 type service struct {
-	*rejoin.Rejoin // the calls about saved transactions and copies
+	*rejoin.Rejoin // RPCs for errant transactions and clones
 	agent          *Agent
 }
 
-// operate runs one operation on the server. term 0 is for operations that belong to no reign.
-func (s *service) operate(ctx context.Context, term *uint64, f func(ctx context.Context, rp *repl.Repl) error) error {
+// runOperation runs f as a serialized operation on the server. term is nil for operations that are not tied to a primary term.
+func (s *service) runOperation(ctx context.Context, term *uint64, f func(ctx context.Context, rp *repl.Repl) error) error {
 	a := s.agent
-	ctx, cancel := context.WithTimeout(ctx, operationTime)
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	end, err := a.begin(ctx)
+	end, err := a.lockOperation(ctx)
 	if err != nil {
 		return connect.NewError(connect.CodeUnavailable, err)
 	}
-	defer a.look()
+	defer a.triggerReconcile()
 	defer end()
 	if term != nil {
-		if err := s.admit(ctx, *term); err != nil {
+		if err := s.checkTerm(ctx, *term); err != nil {
 			return err
 		}
 	}
@@ -60,30 +59,30 @@ func (s *service) operate(ctx context.Context, term *uint64, f func(ctx context.
 	if err != nil {
 		return connect.NewError(connect.CodeUnavailable, err)
 	}
-	return coded(f(ctx, rp))
+	return toRPCError(f(ctx, rp))
 }
 
-// admit refuses the calls of a reign that is over or that nobody has heard of, and remembers a new one.
-func (s *service) admit(ctx context.Context, term uint64) error {
-	newest := s.agent.memory.State().Term
+// checkTerm rejects a request whose term is stale or does not exist, and persists a new term.
+func (s *service) checkTerm(ctx context.Context, term uint64) error {
+	newest := s.agent.stateFile.State().Term
 	if term < newest {
 		return connect.NewError(connect.CodeFailedPrecondition,
-			fmt.Errorf("the call is of term %d, and this tablet has seen term %d: read the shard's record again", term, newest))
+			fmt.Errorf("request term %d is older than this tablet's term %d; reload the shard record", term, newest))
 	}
-	if err := s.agent.believe(ctx, term); err != nil {
+	if err := s.agent.validateTerm(ctx, term); err != nil {
 		return err
 	}
-	if err := s.agent.memory.Change(func(st *memory.State) { st.See(term, "") }); err != nil {
-		return internal(err)
+	if err := s.agent.stateFile.Update(func(st *memory.State) { st.ObserveTerm(term, "") }); err != nil {
+		return internalError(err)
 	}
-	if err := ctx.Err(); err != nil { // whose caller has gone while the disk was slow acts no more; by another code it would count as begun
+	if err := ctx.Err(); err != nil { // the caller left during the disk write; any other code would imply the operation had started
 		return connect.NewError(connect.CodeCanceled, err)
 	}
 	return nil
 }
 
-// coded gives an error the code by which callers decide.
-func coded(err error) error {
+// toRPCError attaches the RPC status code that corresponds to err.
+func toRPCError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -101,19 +100,19 @@ func coded(err error) error {
 	return connect.NewError(connect.CodeUnavailable, err)
 }
 
-// reply is what a call returns that may have failed.
-func reply[T any](answer *T, err error) (*connect.Response[T], error) {
+// reply converts a message and an error into an RPC result.
+func reply[T any](resp *T, err error) (*connect.Response[T], error) {
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(answer), nil
+	return connect.NewResponse(resp), nil
 }
 
-func internal(err error) error {
+func internalError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, memory.ErrEnded):
+	case errors.Is(err, memory.ErrRevokedAgain):
 		return connect.NewError(connect.CodeAborted, err)
 	}
 	return connect.NewError(connect.CodeInternal, err)
@@ -121,10 +120,10 @@ func internal(err error) error {
 
 // GetFullStatus reads the status now.
 func (s *service) GetFullStatus(ctx context.Context, _ *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
-	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.agent.told(s.agent.readStatus(ctx))}), nil
+	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.agent.visibleStatus(s.agent.readStatus(ctx))}), nil
 }
 
-// WatchStatus sends the last status and then each new one until the caller goes away.
+// WatchStatus streams the latest status and every update until the caller disconnects.
 func (s *service) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
 	var seen *tabletv1.FullStatus
 	for {
@@ -132,27 +131,27 @@ func (s *service) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.W
 		if err != nil {
 			return connect.NewError(connect.CodeCanceled, err)
 		}
-		if err := stream.Send(&tabletv1.WatchStatusResponse{Status: s.agent.told(next)}); err != nil {
+		if err := stream.Send(&tabletv1.WatchStatusResponse{Status: s.agent.visibleStatus(next)}); err != nil {
 			return err
 		}
 		seen = next
 	}
 }
 
-// StartServer lets the agent start the server; it answers once the server greets.
+// StartServer allows the agent to start the server, and returns once the server responds.
 func (s *service) StartServer(ctx context.Context, req *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error) {
 	a := s.agent
 	if a.srv == nil && !req.Msg.GetLoseReceived() {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("this server was adopted: start it where it was started"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("cannot start an adopted server; use the service manager that runs it"))
 	}
-	err := a.stopped(false, false)
+	err := a.setStopped(false, false)
 	if req.Msg.GetLoseReceived() {
-		err = errors.Join(err, a.memory.Owe(""))
+		err = errors.Join(err, a.stateFile.SetRequiredPosition(""))
 	}
 	if err != nil {
-		return nil, internal(err)
+		return nil, internalError(err)
 	}
-	a.look()
+	a.triggerReconcile()
 	for {
 		last, next := a.hub.Last()
 		if last.GetServer().GetResponding() {
@@ -166,57 +165,55 @@ func (s *service) StartServer(ctx context.Context, req *connect.Request[tabletv1
 	}
 }
 
-// StopServer ends the server and keeps it down until StartServer, over restarts of the agent if so asked. Other operations do not wait for its end, and it
-// is not killed because whoever asked for it has gone.
+// StopServer shuts the server down and keeps it down until StartServer, across agent restarts if requested. The shutdown does not block other operations, and canceling the request does not kill the server.
 func (s *service) StopServer(ctx context.Context, req *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error) {
 	a := s.agent
 	if a.srv == nil {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("this server was adopted: stop it where it was started"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("cannot stop an adopted server; use the service manager that runs it"))
 	}
-	defer a.look()
-	killed, unnoted, err := a.terminate(ctx, req.Msg.GetKeepDown())
+	defer a.triggerReconcile()
+	killed, persistErr, err := a.terminate(ctx, req.Msg.GetKeepDown())
 	if err != nil {
 		return nil, err
 	}
-	limit := stopTime
+	limit := stopTimeout
 	if req.Msg.GetFast() {
-		limit = fastStopTime
+		limit = fastStopTimeout
 	} else if a.isPrimary() {
-		limit = reignStopTime
+		limit = primaryStopTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	late, err := a.srv.Stop(ctx)
-	a.db.Forget()
+	a.db.Reset()
 	if killed = killed || late; killed {
-		a.log.Warn("server_killed", "reason", "it did not end in time, or its clients could not be cut off before")
+		a.log.Warn("server_killed", "reason", "the shutdown timed out, or clients could not be disconnected first")
 	}
-	return reply(&tabletv1.StopServerResponse{Killed: &killed}, internal(errors.Join(unnoted, err)))
+	return reply(&tabletv1.StopServerResponse{Killed: &killed}, internalError(errors.Join(persistErr, err)))
 }
 
-// isPrimary says whether the tablet is its shard's primary by its own account, open or not.
+// isPrimary reports whether the tablet considers itself primary, whether or not its server is writable.
 func (a *Agent) isPrimary() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.own == topov1.TabletType_TABLET_TYPE_PRIMARY
+	return a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY
 }
 
-// terminate asks the server to end and to stay down; unnoted is why the next agent would start it again. Applications are cut off first, because a server that
-// shuts down may answer OK to commits that nobody has acknowledged. A primary whose clients cannot be cut off is killed.
-func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, unnoted, err error) {
-	end, err := a.begin(ctx)
+// terminate asks the server to shut down and marks it as stopped. persistErr is set if the mark could not be persisted, so that a restarted agent would start the server again. Applications are disconnected first, because during shutdown a server may report success for commits that have no semi-sync ACK. A primary whose clients cannot be disconnected is killed.
+func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, persistErr, err error) {
+	end, err := a.lockOperation(ctx)
 	if err != nil {
 		return false, nil, connect.NewError(connect.CodeUnavailable, err)
 	}
 	defer end()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fastStopTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fastStopTimeout)
 	defer cancel()
-	if rp, err := a.currentRepl(); !a.srv.Ending() && !a.serverDown() {
+	if rp, err := a.currentRepl(); !a.srv.ShuttingDown() && !a.serverDown() {
 		if err == nil {
-			err = rp.CutForStop(ctx)
+			err = rp.PrepareShutdown(ctx)
 		}
 		if err != nil {
-			a.log.Warn("clients could not be cut off before the server is stopped", "error", err)
+			a.log.Warn("failed to disconnect clients before stopping the server", "error", err)
 			killed = a.isPrimary()
 		}
 	}
@@ -226,99 +223,98 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, unno
 		_, err = a.srv.Terminate()
 	}
 	if err != nil && !errors.Is(err, mysqld.ErrNotRunning) {
-		return killed, nil, internal(err)
+		return killed, nil, internalError(err)
 	}
-	// Not before: an agent looks after no server that is to be down, and this one may die, or its disk be full, while the server is still open.
-	if err := a.stopped(true, keepDown); err != nil {
-		unnoted = fmt.Errorf("the server shuts down, but the next agent would start it again: %w", err)
+	// Mark the server only now. An agent does not manage a server that is marked as stopped, so a crash or a full disk at an earlier point could leave a writable server unmanaged.
+	if err := a.setStopped(true, keepDown); err != nil {
+		persistErr = fmt.Errorf("the server is shutting down, but a restarted agent would start it again: %w", err)
 	}
-	return killed, unnoted, nil
+	return killed, persistErr, nil
 }
 
 // Promote makes the server the primary of a term.
 func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
 	a := s.agent
-	d := duty.Duty{Task: duty.Reign, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
+	d := duty.DesiredState{Role: duty.RolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
 	if d.Term == 0 {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a promotion needs a term"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a promotion requires a term"))
 	}
-	wait := promoteWait
+	wait := defaultPromoteTimeout
 	if req.Msg.Wait != nil {
 		wait = req.Msg.GetWait().AsDuration()
 	}
-	var answer *tabletv1.PromoteResponse
-	err := s.operate(ctx, &d.Term, func(ctx context.Context, rp *repl.Repl) (err error) {
-		d.Closed = a.shut(d.Term)
-		answer, err = a.promoted(ctx, rp, d, wait)
+	var resp *tabletv1.PromoteResponse
+	err := s.runOperation(ctx, &d.Term, func(ctx context.Context, rp *repl.Repl) (err error) {
+		d.LockAppAccount = a.shouldLockAppAccount(d.Term)
+		resp, err = a.ensurePromoted(ctx, rp, d, wait)
 		return err
 	})
-	return reply(answer, err)
+	return reply(resp, err)
 }
 
-// promoted makes the server the primary of a term, unless the agent has done so by itself meanwhile.
-func (a *Agent) promoted(ctx context.Context, rp *repl.Repl, d duty.Duty, wait time.Duration) (*tabletv1.PromoteResponse, error) {
+// ensurePromoted makes the server the primary of a term, unless the reconcile loop has already done so.
+func (a *Agent) ensurePromoted(ctx context.Context, rp *repl.Repl, d duty.DesiredState, wait time.Duration) (*tabletv1.PromoteResponse, error) {
 	if a.demoted(d.Term) {
-		return nil, fmt.Errorf("the reign of term %d was ended by a demotion: %w", d.Term, repl.ErrRefused)
+		return nil, fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
-	if err := a.memory.Change(func(st *memory.State) { st.Release(d.Term) }); err != nil {
+	if err := a.stateFile.Update(func(st *memory.State) { st.ReleaseReceiver(d.Term) }); err != nil {
 		return nil, err
 	}
-	a.lease.Seek(d.Term, false) // the lease comes while the server is prepared
-	open, err := rp.Reigns(ctx, d.Term)
+	a.lease.Campaign(d.Term, false) // acquire the lease while the server is prepared
+	open, err := rp.IsPrimary(ctx, d.Term)
 	if err != nil {
 		return nil, err
 	}
 	if open = open && a.lease.Holds(d.Term); open {
 		return &tabletv1.PromoteResponse{Open: &open}, nil
 	}
-	waiting, cancel := context.WithTimeout(ctx, wait)
+	promoteCtx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	position, err := a.promote(waiting, rp, d)
+	position, err := a.promote(promoteCtx, rp, d)
 	if err != nil {
 		return nil, err
 	}
-	opening, cancel := context.WithTimeout(ctx, openWait)
+	openCtx, cancel := context.WithTimeout(ctx, enableWritesTimeout)
 	defer cancel()
-	if err := a.open(opening, rp, d); err != nil {
-		a.log.Warn("the new primary is not open yet; the agent goes on", "term", d.Term, "error", err)
+	if err := a.enableWrites(openCtx, rp, d); err != nil {
+		a.log.Warn("the new primary is not writable yet; the agent will keep retrying", "term", d.Term, "error", err)
 		return &tabletv1.PromoteResponse{Position: &position}, nil
 	}
 	a.setFence("")
-	a.setOwn(topov1.TabletType_TABLET_TYPE_PRIMARY)
-	a.resolve(d)
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	a.updateResolver(d)
 	return &tabletv1.PromoteResponse{Position: &position, Open: proto.Bool(true)}, nil
 }
 
-// Demote ends a reign: the server accepts no write after it returns. The agent remembers it first, whatever its server does:
-// one that is dead, or starts just now, does not open again.
+// Demote ends this tablet's primary term. The server accepts no writes after it returns. The demotion is persisted first, so a server that is down or starting does not become writable later.
 func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.DemoteRequest]) (*connect.Response[tabletv1.DemoteResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
-	if err := s.admit(ctx, term); err != nil {
+	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
 	a.demoting.Add(1)
-	defer func() { a.demoting.Add(-1); a.look() }()
-	if err := a.resign(ctx, term); err != nil {
-		return nil, internal(err)
+	defer func() { a.demoting.Add(-1); a.triggerReconcile() }()
+	if err := a.persistDemotion(ctx, term); err != nil {
+		return nil, internalError(err)
 	}
-	if a.serverDown() { // whoever replaces it need not wait for its start
-		a.resigned(term)
-		return nil, connect.NewError(connect.CodeUnavailable, fmt.Errorf("the server is down, and will not be opened in term %d again", term))
+	if a.serverDown() { // the reparent need not wait for the restart
+		a.markDemoted(term)
+		return nil, connect.NewError(connect.CodeUnavailable, fmt.Errorf("the server is down and will not accept writes again in term %d", term))
 	}
-	var out repl.Demoted
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
-		a.resigned(term)
+	var out repl.DemoteResult
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
+		a.markDemoted(term)
 		a.redo.Stop()
 		if out, err = rp.Demote(ctx, req.Msg.GetDrain().AsDuration()); err != nil {
 			return err
 		}
 		if req.Msg.GetFollowLater() {
-			rp.StepBack(term)
+			rp.DeferReplication(term)
 		}
-		if waited, err := a.reader.EndBeat(ctx, a.lastBeat()); err != nil || !waited {
+		if waited, err := a.reader.StopHeartbeat(ctx, a.lastHeartbeat()); err != nil || !waited {
 			return err
 		}
-		last, err := rp.Demote(ctx, 0) // the position with it
+		last, err := rp.Demote(ctx, 0) // reread the position to include the heartbeat
 		out.Position, out.PreparedXA = last.Position, last.PreparedXA
 		return err
 	})
@@ -327,28 +323,28 @@ func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.Demo
 	}, err)
 }
 
-// UndoDemote takes a demotion back, if no newer term is known. A server that is dead will open when it comes back.
+// UndoDemote rolls back a demotion if no newer term is known. A server that is down becomes writable when it restarts.
 func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.UndoDemoteRequest]) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
-	ended, _ := a.memory.Endings()
-	if err := s.admit(ctx, term); err != nil {
+	revocations, _ := a.stateFile.Revocations()
+	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
 	view, keyspace := a.shardView()
 	if view != nil && (view.Shard.GetTerm() != term || view.Shard.GetPrimary() != a.cfg.Alias) {
-		return nil, coded(fmt.Errorf("the shard's record says that %s reigns in term %d: %w", view.Shard.GetPrimary(), view.Shard.GetTerm(), repl.ErrRefused))
+		return nil, toRPCError(fmt.Errorf("the shard record names %s as primary in term %d: %w", view.Shard.GetPrimary(), view.Shard.GetTerm(), repl.ErrRefused))
 	}
-	if err := a.memory.TakeBack(ended, func(st *memory.State) { st.DemotedTerm = 0 }); err != nil {
-		return nil, internal(err)
+	if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.DemotedTerm = 0 }); err != nil {
+		return nil, internalError(err)
 	}
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
-		d := duty.Decide(a.cfg.Alias, view, keyspace, memory.State{})
-		if d.Task != duty.Reign {
-			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Why, repl.ErrRefused)
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
+		d := duty.ComputeDesiredState(a.cfg.Alias, view, keyspace, memory.State{})
+		if d.Role != duty.RolePrimary {
+			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Reason, repl.ErrRefused)
 		}
-		err := a.reign(ctx, rp, d)
-		if errors.Is(err, errUnproven) {
-			a.log.Warn("the demotion is taken back, and the server is not open yet; the agent goes on", "term", term, "error", err)
+		err := a.ensurePrimary(ctx, rp, d)
+		if errors.Is(err, errLeadershipUnconfirmed) {
+			a.log.Warn("the demotion was rolled back but the server is not writable yet; the agent will keep retrying", "term", term, "error", err)
 			return nil
 		}
 		return err
@@ -356,34 +352,33 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 	return reply(&tabletv1.UndoDemoteResponse{}, err)
 }
 
-// detourTime is more than a reparent may take by default.
-const detourTime = time.Minute
+// tempSourceTTL exceeds the default timeout of a reparent.
+const tempSourceTTL = time.Minute
 
-// SetSource makes the server a replica. A source other than the shard's primary is followed until the next call that says otherwise, or
-// the end of the reign, or for detourTime; if it cannot be followed, the primary is again, unless the receiver was held.
+// SetSource makes the server a replica of the given source. A source other than the shard's primary is temporary: it lasts until another request replaces it, the term ends or tempSourceTTL elapses. If switching to a temporary source fails, the server returns to the primary unless the receiver was being kept stopped.
 func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.SetSourceRequest]) (*connect.Response[tabletv1.SetSourceResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	source := repl.Source{Host: req.Msg.GetHost(), Port: req.Msg.GetPort(), Term: term, Acks: req.Msg.GetAcks()}
-	ended, _ := a.memory.Endings()
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
+	revocations, _ := a.stateFile.Revocations()
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
 		if view, _ := a.shardView(); view != nil && view.Shard.GetTerm() == term {
 			if view.Shard.GetPrimary() == a.cfg.Alias && !a.demoted(term) {
-				return fmt.Errorf("this tablet reigns in term %d: demote it first: %w", term, repl.ErrRefused)
+				return fmt.Errorf("this tablet is primary in term %d; demote it first: %w", term, repl.ErrRefused)
 			}
-			source.Aside = view.Shard.GetPrimary() != req.Msg.GetSourceAlias()
+			source.Temporary = view.Shard.GetPrimary() != req.Msg.GetSourceAlias()
 		}
-		held := a.memory.State().Held(term)
-		if err := a.memory.TakeBack(ended, func(st *memory.State) { st.Release(term) }); err != nil {
-			return internal(err)
+		held := a.stateFile.State().ReceiverHeld(term)
+		if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.ReleaseReceiver(term) }); err != nil {
+			return internalError(err)
 		}
-		a.setDetour(&duty.Detour{Until: time.Now().Add(detourTime), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
-		a.setFollower(req.Msg.GetSourceAlias())
-		if rp.StepsBack(term) { // the agent does it by itself, a little later
+		a.setTempSource(&duty.TempSource{Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
+		a.markReplica(req.Msg.GetSourceAlias())
+		if rp.ReplicationDeferred(term) { // the reconcile loop sets the source shortly
 			return nil
 		}
-		_, err := rp.Follow(ctx, source)
-		if err != nil && source.Aside && !held { // it goes on with the primary, which reigns
-			a.setDetour(nil)
+		_, err := rp.ReplicateFrom(ctx, source)
+		if err != nil && source.Temporary && !held { // fall back to the current primary
+			a.setTempSource(nil)
 		}
 		return err
 	})
@@ -393,17 +388,17 @@ func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.S
 // StopReceiver stops the receiver, and keeps it stopped in this term.
 func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv1.StopReceiverRequest]) (*connect.Response[tabletv1.StopReceiverResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
-	if err := s.admit(ctx, term); err != nil {
+	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
-	// First of all the reign loses this tablet's word, whatever its server does.
-	if err := a.memory.End(func(st *memory.State) {
+	// Stop granting leases for this term first, regardless of the server's state.
+	if err := a.stateFile.Revoke(func(st *memory.State) {
 		st.RevokedTerm, st.HeldPlus1 = max(st.RevokedTerm, term), max(st.HeldPlus1, term+1)
 	}); err != nil {
-		return nil, internal(err)
+		return nil, internalError(err)
 	}
 	var out repl.Progress
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		out, err = rp.StopReceiver(ctx)
 		return err
 	})
@@ -411,39 +406,38 @@ func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv
 		return nil, err
 	}
 	return connect.NewResponse(&tabletv1.StopReceiverResponse{
-		Received: out.Received, Applied: out.Applied, Owed: out.Owed, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.bound()),
+		Received: out.Received, Applied: out.Applied, Owed: out.Required, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.grantRemaining()),
 	}), nil
 }
 
-// StartReceiver lets the receiver run again, and follow the shard's primary, whomever it was told to follow meanwhile. The agent
-// remembers it first, whatever its server does.
+// StartReceiver restarts the receiver and drops any temporary source in favor of the shard's primary. The change is persisted first, regardless of the server's state.
 func (s *service) StartReceiver(ctx context.Context, req *connect.Request[tabletv1.StartReceiverRequest]) (*connect.Response[tabletv1.StartReceiverResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
-	ended, _ := a.memory.Endings()
-	if err := s.admit(ctx, term); err != nil {
+	revocations, _ := a.stateFile.Revocations()
+	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
-	a.setDetour(nil)
-	if err := a.memory.TakeBack(ended, func(st *memory.State) { st.HeldPlus1 = 0 }); err != nil {
-		return nil, internal(err)
+	a.setTempSource(nil)
+	if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.HeldPlus1 = 0 }); err != nil {
+		return nil, internalError(err)
 	}
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) error { return rp.StartReceiver(ctx) })
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error { return rp.StartReceiver(ctx) })
 	return reply(&tabletv1.StartReceiverResponse{}, err)
 }
 
-// SetSemiSync sets the sides of semi-sync that the caller names.
+// SetSemiSync sets source-side or replica-side semi-sync, whichever the request specifies.
 func (s *service) SetSemiSync(ctx context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
 	a, term, changed := s.agent, req.Msg.GetTerm(), false
-	err := s.operate(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
+	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		view, _ := a.shardView()
-		reigns := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias && !a.demoted(term)
+		isPrimary := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias && !a.demoted(term)
 		switch {
-		case req.Msg.Source != nil && (!reigns || req.Msg.Replica != nil):
-			return fmt.Errorf("only the primary of term %d lets commits wait, and it acknowledges none: %w", term, repl.ErrRefused)
+		case req.Msg.Source != nil && (!isPrimary || req.Msg.Replica != nil):
+			return fmt.Errorf("source-side semi-sync can be set only on the primary of term %d, and not together with the replica side: %w", term, repl.ErrRefused)
 		case req.Msg.Source != nil:
 			changed, err = rp.AdjustSemiSync(ctx, req.Msg.GetSource(), true)
-		case req.Msg.Replica != nil && reigns:
-			return fmt.Errorf("this tablet reigns in term %d, so it does not acknowledge: %w", term, repl.ErrRefused)
+		case req.Msg.Replica != nil && isPrimary:
+			return fmt.Errorf("cannot set replica-side semi-sync: this tablet is primary in term %d: %w", term, repl.ErrRefused)
 		case req.Msg.Replica != nil:
 			changed, err = rp.SetAcks(ctx, req.Msg.GetReplica())
 		}
@@ -452,15 +446,15 @@ func (s *service) SetSemiSync(ctx context.Context, req *connect.Request[tabletv1
 	return reply(&tabletv1.SetSemiSyncResponse{Changed: &changed}, err)
 }
 
-// WaitPosition waits beside other operations, since it changes nothing.
+// WaitPosition waits until the server reaches a GTID position. It changes nothing, so it does not take the operation lock.
 func (s *service) WaitPosition(ctx context.Context, req *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	rp, err := s.agent.currentRepl()
 	if err != nil {
 		return nil, connect.NewError(connect.CodeUnavailable, err)
 	}
-	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(), min(req.Msg.GetTimeout().AsDuration(), operationTime))
+	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(), min(req.Msg.GetTimeout().AsDuration(), operationTimeout))
 	if err != nil {
-		return nil, coded(err)
+		return nil, toRPCError(err)
 	}
 	return connect.NewResponse(&tabletv1.WaitPositionResponse{Reached: &reached, Position: &position}), nil
 }
@@ -469,7 +463,7 @@ func (s *service) WaitPosition(ctx context.Context, req *connect.Request[tabletv
 func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	limit := int(req.Msg.GetMaxRows())
 	if limit == 0 {
-		limit = defaultRows
+		limit = defaultMaxRows
 	}
 	var r *dba.Result
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
@@ -480,7 +474,7 @@ func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.
 		if req.Msg.GetNoBinlog() {
 			before = append(before, "SET SESSION sql_log_bin = 0")
 		}
-		if end, ok := ctx.Deadline(); ok { // the server would wait for a table's lock long after the caller is gone, and keep others from the table
+		if end, ok := ctx.Deadline(); ok { // a metadata lock wait would otherwise outlive the caller and block the table
 			before = append(before, fmt.Sprintf("SET SESSION lock_wait_timeout = %d", max(1, int(time.Until(end).Seconds()))))
 		}
 		if err := c.Exec(ctx, before...); err != nil {
@@ -492,15 +486,15 @@ func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.
 	if err != nil {
 		return nil, executeError(err)
 	}
-	return connect.NewResponse(r.Message()), nil
+	return connect.NewResponse(r.ToProto()), nil
 }
 
-// executeError tells statements that the server refused from a server that could not be asked.
+// executeError distinguishes a statement that the server rejected from a failure to reach the server.
 func executeError(err error) error {
 	if dba.Errno(err) != 0 {
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	return coded(err)
+	return toRPCError(err)
 }
 
 // GetSchema describes the base tables and views of the keyspace's database.
@@ -508,7 +502,7 @@ func (s *service) GetSchema(ctx context.Context, req *connect.Request[tabletv1.G
 	database := s.agent.database()
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
-		out.Tables, err = schema.Describe(ctx, c, database, req.Msg.GetTables())
+		out.Tables, err = schema.DescribeSchema(ctx, c, database, req.Msg.GetTables())
 		return err
 	})
 	if err != nil {

@@ -10,40 +10,40 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// newMover makes what moves this shard's rows to others.
-func (a *Agent) newMover() *mover.Mover {
-	own := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
+// newStreamer creates the component that streams this shard's rows to other shards.
+func (a *Agent) newStreamer() *mover.Streamer {
+	dialLocal := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 		return func(ctx context.Context, initial []string) (*client.Conn, error) {
 			c := a.db.As(as.User, as.Password)
 			return client.Dial(ctx, client.Config{Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial})
 		}
 	}
 	return mover.New(mover.Config{
-		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream, Reigns: a.reigns, HandsOver: a.handsOver, Agent: a.peers.Client, Log: a.log,
-		Source: own(a.creds.DBA), Tidy: own(a.creds.Stream),
+		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream, IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
+		DialSource: dialLocal(a.creds.DBA), DialCleanup: dialLocal(a.creds.Stream),
 	})
 }
 
-// reigns says whether the server is the open primary.
-func (a *Agent) reigns() bool {
+// isWritablePrimary reports whether the server is the primary and is not fenced.
+func (a *Agent) isWritablePrimary() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.ready && a.own == topov1.TabletType_TABLET_TYPE_PRIMARY && a.fenceReason == ""
+	return a.ready && a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY && a.fenceReason == ""
 }
 
-// handsOver says whether a call has ended this tablet's reign, and no other has begun.
-func (a *Agent) handsOver() bool {
+// isDemotedPrimary reports whether this tablet has been demoted and the next term has not started yet.
+func (a *Agent) isDemotedPrimary() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.view != nil && a.view.Shard.GetPrimary() == a.cfg.Alias && a.memory.State().Demoted(a.view.Shard.GetTerm())
+	return a.view != nil && a.view.Shard.GetPrimary() == a.cfg.Alias && a.stateFile.State().Demoted(a.view.Shard.GetTerm())
 }
 
-// reportStreams adds to the status what concerns rows on their way between shards.
+// reportStreams adds the state of the account lock and of the data movement streams to the status.
 func (a *Agent) reportStreams(s *tabletv1.FullStatus) {
-	if closed, known := a.door.Closed(); known {
+	if closed, known := a.accountLock.Locked(); known {
 		s.Closed = &closed
 	} else {
-		s.Unknowns["closed"] = "the agent has not looked whether applications may log in"
+		s.Unknowns["closed"] = "the agent has not checked whether the application account is locked"
 	}
-	s.Streams = a.mover.Report()
+	s.Streams = a.streamer.Report()
 }

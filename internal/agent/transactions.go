@@ -11,25 +11,25 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// newResolver makes what finishes transactions across shards on this server.
+// newResolver creates the resolver that completes cross-shard transactions on this server.
 func (a *Agent) newResolver() *resolve.Resolver {
 	local := a.db.As(a.creds.App.User, a.creds.App.Password)
 	return resolve.New(resolve.Config{
 		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream, Shards: resolve.Primaries{Topo: a.topo},
-		Log: a.log, Times: resolve.DefaultTimes(), Registerer: a.registry,
+		Log: a.log, Timings: resolve.DefaultTimings(), Registerer: a.registry,
 	})
 }
 
-// ListTransactions lists what transactions across shards have left unfinished here.
+// ListTransactions lists the unresolved cross-shard transactions on this server.
 func (s *service) ListTransactions(ctx context.Context, req *connect.Request[tabletv1.ListTransactionsRequest]) (*connect.Response[tabletv1.ListTransactionsResponse], error) {
-	list, err := s.agent.redo.Messages(ctx, req.Msg.GetTxnId())
+	list, err := s.agent.redo.ListProto(ctx, req.Msg.GetTxnId())
 	if err != nil {
 		return nil, transactionError(err)
 	}
 	return connect.NewResponse(&tabletv1.ListTransactionsResponse{Transactions: list}), nil
 }
 
-// RetryTransaction lets recovery try again now.
+// RetryTransaction retries the recovery of a transaction immediately.
 func (s *service) RetryTransaction(ctx context.Context, req *connect.Request[tabletv1.RetryTransactionRequest]) (*connect.Response[tabletv1.RetryTransactionResponse], error) {
 	if err := s.agent.redo.Retry(ctx, req.Msg.GetTxnId()); err != nil {
 		return nil, transactionError(err)
@@ -37,9 +37,9 @@ func (s *service) RetryTransaction(ctx context.Context, req *connect.Request[tab
 	return connect.NewResponse(&tabletv1.RetryTransactionResponse{}), nil
 }
 
-// DiscardTransaction gives this server's share up.
+// DiscardTransaction discards this server's part of a cross-shard transaction.
 func (s *service) DiscardTransaction(ctx context.Context, req *connect.Request[tabletv1.DiscardTransactionRequest]) (*connect.Response[tabletv1.DiscardTransactionResponse], error) {
-	ctx, cancel := context.WithTimeout(ctx, operationTime)
+	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	if err := s.agent.redo.Discard(ctx, req.Msg.GetTxnId()); err != nil {
 		return nil, transactionError(fmt.Errorf("discard the transaction: %w", err))
@@ -54,5 +54,5 @@ func transactionError(err error) error {
 	case errors.Is(err, resolve.ErrNoTransaction):
 		return connect.NewError(connect.CodeNotFound, err)
 	}
-	return coded(err)
+	return toRPCError(err)
 }

@@ -29,7 +29,7 @@ func run(t *testing.T, in string, args ...string) (code int, out, errOut string)
 	return code, o.String(), e.String()
 }
 
-func TestWrongUsage(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
 		{"nonsense"}, {"keyspace", "nonsense"}, {"keyspace", "show"}, {"status", "extra"}, {"up", "--nonsense"}, {"shard", "show", "commerce"},
 		{"schema", "apply", "commerce"}, {"schema", "apply", "commerce", "--sql", "x", "--file", "y"}, {"vschema", "apply", "commerce"},
@@ -43,7 +43,7 @@ func TestWrongUsage(t *testing.T) {
 			t.Errorf("%v: exit code %d, output %q, want %d and none", args, code, out, console.ExitUsage)
 		}
 		if !strings.HasPrefix(errOut, "pelorus: ") {
-			t.Errorf("%v: the reason is %q", args, errOut)
+			t.Errorf("%v: unexpected error output %q", args, errOut)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 			t.Errorf("%s: no help, or nothing to run", c.CommandPath())
 		}
 		if c.Args == nil && !c.HasSubCommands() {
-			t.Errorf("%s: takes any argument", c.CommandPath())
+			t.Errorf("%s: arguments are not validated", c.CommandPath())
 		}
 		for _, s := range c.Commands() {
 			walk(s)
@@ -69,8 +69,8 @@ func TestEveryCommandHasHelp(t *testing.T) {
 	}
 }
 
-// TestListsSpeakJSON finds list and show commands without --json.
-func TestListsSpeakJSON(t *testing.T) {
+// TestReadCommandsSupportJSON checks that every list and show command has --json.
+func TestReadCommandsSupportJSON(t *testing.T) {
 	var walk func(*cobra.Command)
 	walk = func(c *cobra.Command) {
 		switch c.Name() {
@@ -86,7 +86,7 @@ func TestListsSpeakJSON(t *testing.T) {
 	walk((&App{new(console.Console)}).root())
 }
 
-func TestRangesLast(t *testing.T) {
+func TestEscapeKeyRanges(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"local add-shards k -40,40-80", "local add-shards k -- -40,40-80"},
 		{"local add-shards k -40 --replicas 1", "local add-shards k --replicas 1 -- -40"},
@@ -95,14 +95,13 @@ func TestRangesLast(t *testing.T) {
 		{"sql -e", "sql -e"},
 		{"local add-shards k -40,x", "local add-shards k -40,x"},
 	} {
-		if d := cmp.Diff(strings.Fields(c.want), rangesLast(strings.Fields(c.in))); d != "" {
+		if d := cmp.Diff(strings.Fields(c.want), escapeKeyRanges(strings.Fields(c.in))); d != "" {
 			t.Errorf("%s: %s", c.in, d)
 		}
 	}
 }
 
-// fakeControl answers two calls of the keyspace service; everything else is unimplemented. It shows that the client speaks
-// the protocol, not that control does what it says.
+// fakeControl implements only two methods of the keyspace service. It tests the client side of the protocol, not the control node's behavior.
 type fakeControl struct {
 	controlv1connect.UnimplementedKeyspaceServiceHandler
 	token string
@@ -159,7 +158,7 @@ func TestClient(t *testing.T) {
 
 	srv.Close()
 	code, _, errOut = run(t, "", "--control", addr, "keyspace", "list")
-	if code != console.ExitFailed || !strings.Contains(errOut, "control does not answer") {
+	if code != console.ExitFailed || !strings.Contains(errOut, "cannot reach the control node") {
 		t.Errorf("without control: exit code %d, %q", code, errOut)
 	}
 }

@@ -17,32 +17,32 @@ func (a *App) tabletClone() *cobra.Command {
 	var from string
 	var force bool
 	cmd := &cobra.Command{
-		Use: "clone ALIAS", Short: "Replace a tablet's data by a copy of another's", Args: console.ExactArgs("ALIAS"),
-		Long: "Replace a tablet's data by a copy of another's.\n\nTransactions that only this tablet's server has are saved to a file first (see `pelorus tablet extra`). The old data\n" +
-			"are kept until the server replicates on the copy, so the disk must have room for both. Returns at once; the workflow goes on.",
+		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
+		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
+		Args:    console.ExactArgs("ALIAS"),
+		Long:    "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, which exist only on this tablet, are saved to a file first\n(see `pelorus tablet extra`). The old data is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command returns immediately, and the clone runs as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: console.Given(cmd, "from", from), Force: &force, By: proto.String(console.User())}
+			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: console.FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(console.CurrentUser())}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "workflow %s copies; `pelorus workflow show %[1]s --wait` follows it", res.GetWorkflow().GetId())
+			return a.PrintOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&from, "from", "", "alias of the tablet to copy (default: a replica in the same cell, the primary if there is no other)")
-	cmd.Flags().BoolVar(&force, "force", false, "give up transactions that only this server has and that cannot be saved")
+	cmd.Flags().StringVar(&from, "from", "", "alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
+	cmd.Flags().BoolVar(&force, "force", false, "clone even if errant transactions cannot be saved (they will be lost)")
 	return cmd
 }
 
-func (a *App) tabletExtra() *cobra.Command {
+func (a *App) tabletErrant() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "extra ALIAS [NAME]", Short: "List the files of transactions that only this tablet's server had, or show one", Args: aliasAndName,
-		Long: "List the files of transactions that only this tablet's server had, or show one: the rows in comments, and the events\n" +
-			"as statements that a server can run.",
+		Use: "extra ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
+		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, this command lists\nthose files. With NAME, it prints one file: the binlog events as executable\nstatements, with the changed rows in comments.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
-				return a.printExtra(cmd, args[0], args[1])
+				return a.printErrantFile(cmd, args[0], args[1])
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListExtra, &controlv1.ListExtraRequest{Alias: &args[0]})
 			if err != nil {
@@ -53,7 +53,7 @@ func (a *App) tabletExtra() *cobra.Command {
 			}
 			var rows [][]string
 			for _, f := range res.GetFiles() {
-				rows = append(rows, []string{f.GetName(), f.GetSavedAt().AsTime().Format(time.RFC3339), fmt.Sprint(f.GetTransactions()), extraTables(f), f.GetPath(), f.GetReason()})
+				rows = append(rows, []string{f.GetName(), f.GetSavedAt().AsTime().Format(time.RFC3339), fmt.Sprint(f.GetTransactions()), formatErrantTables(f), f.GetPath(), f.GetReason()})
 			}
 			return a.Table([]string{"NAME", "SAVED", "TRANSACTIONS", "ROWS", "PATH", "REASON"}, rows)
 		},
@@ -62,16 +62,16 @@ func (a *App) tabletExtra() *cobra.Command {
 	return cmd
 }
 
-// aliasAndName are the arguments of `tablet extra`.
+// aliasAndName validates the arguments ALIAS [NAME].
 func aliasAndName(cmd *cobra.Command, args []string) error {
 	if len(args) < 1 || len(args) > 2 {
-		return console.Usagef("%s takes ALIAS and perhaps NAME, not %d arguments", cmd.CommandPath(), len(args))
+		return console.Usagef("%s takes ALIAS and an optional NAME, got %d arguments", cmd.CommandPath(), len(args))
 	}
 	return nil
 }
 
-// extraTables says how many rows of which tables a file has.
-func extraTables(f *tabletv1.ExtraFile) string {
+// formatErrantTables summarizes a file's inserted, updated and deleted rows per table.
+func formatErrantTables(f *tabletv1.ExtraFile) string {
 	var out []string
 	for _, t := range f.GetTables() {
 		out = append(out, fmt.Sprintf("%s +%d ~%d -%d", t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
@@ -79,8 +79,8 @@ func extraTables(f *tabletv1.ExtraFile) string {
 	return strings.Join(out, ", ")
 }
 
-// printExtra writes a file of saved transactions to the output, piece by piece.
-func (a *App) printExtra(cmd *cobra.Command, alias, name string) error {
+// printErrantFile fetches a file of errant transactions in chunks and prints it.
+func (a *App) printErrantFile(cmd *cobra.Command, alias, name string) error {
 	var offset uint64
 	for {
 		res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ReadExtra, &controlv1.ReadExtraRequest{Alias: &alias, Name: &name, Offset: &offset})

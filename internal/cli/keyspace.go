@@ -12,14 +12,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// durabilityAuto is how a keyspace without a durability of its own is shown.
+// durabilityAuto is displayed for a keyspace that has no explicit durability policy.
 const durabilityAuto = "auto"
 
-func durabilityWord(d topov1.Durability) string {
-	return cmp.Or(console.EnumWord(d.String(), "DURABILITY_"), durabilityAuto)
+func formatDurability(d topov1.Durability) string {
+	return cmp.Or(console.FormatEnum(d.String(), "DURABILITY_"), durabilityAuto)
 }
 
-const durabilityHelp = "none, semi_sync or cross_cell (" + durabilityAuto + ", if never set: semi_sync where two replicas can acknowledge)"
+const durabilityHelp = "durability policy: none, semi_sync or cross_cell; with none, a failover can lose commits (if never set: " + durabilityAuto + ", which uses semi_sync in shards where two replicas can acknowledge)"
 
 func parseDurability(word string) (*topov1.Durability, error) {
 	if word == "" {
@@ -27,13 +27,13 @@ func parseDurability(word string) (*topov1.Durability, error) {
 	}
 	v, ok := topov1.Durability_value["DURABILITY_"+strings.ToUpper(strings.ReplaceAll(word, "-", "_"))]
 	if !ok || v == 0 {
-		return nil, console.Usagef("durability %q is none of none, semi_sync, cross_cell", word)
+		return nil, console.Usagef("invalid durability %q: must be none, semi_sync or cross_cell", word)
 	}
 	return topov1.Durability(v).Enum(), nil
 }
 
 func (a *App) keyspaceCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "keyspace", Short: "Keyspaces", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "keyspace", Short: "Manage keyspaces", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.keyspaceCreate(), a.keyspaceList(), a.keyspaceShow(), a.keyspaceSet(), a.keyspaceDelete())
 	return cmd
 }
@@ -43,33 +43,35 @@ func (a *App) keyspaceCreate() *cobra.Command {
 	var shards []string
 	var ifNotExists bool
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE", Short: "Create a keyspace, with its shards if they are named", Args: console.ExactArgs("KEYSPACE"),
+		Use: "create KEYSPACE", Short: "Create a keyspace and, optionally, its shards",
+		Example: "  pelorus keyspace create commerce --shards=-80,80- --durability semi_sync",
+		Args:    console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := parseDurability(durability)
 			if err != nil {
 				return err
 			}
 			req := &controlv1.CreateKeyspaceRequest{
-				Name: &args[0], DbName: console.Given(cmd, "db-name", dbName), Durability: d, Shards: shards, IfNotExists: &ifNotExists,
+				Name: &args[0], DbName: console.FlagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards, IfNotExists: &ifNotExists,
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.CreateKeyspace, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "keyspace %s created, %d shards", args[0], len(res.GetShards()))
+			return a.PrintOutcome(res, "keyspace %s created with %d shards", args[0], len(res.GetShards()))
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&dbName, "db-name", "", "database on the servers (default: the keyspace's name)")
+	cmd.Flags().StringVar(&dbName, "db-name", "", "database name on the MySQL servers (default: the keyspace name)")
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
-	cmd.Flags().StringSliceVar(&shards, "shards", nil, "shards to create along with it")
-	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "no error if it is there; shards that are missing are created")
+	cmd.Flags().StringSliceVar(&shards, "shards", nil, "comma-separated key ranges of the shards to create, such as -80,80-")
+	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "succeed if the keyspace already exists, and create any missing shards")
 	return cmd
 }
 
 func (a *App) keyspaceList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the keyspaces", Args: console.NoArgs,
+		Use: "list", Short: "List keyspaces", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
 			if err != nil {
@@ -92,7 +94,7 @@ func (a *App) keyspaceTable(list []*topov1.Keyspace) error {
 		if db == "" {
 			db = k.GetName()
 		}
-		rows = append(rows, []string{k.GetName(), db, durabilityWord(k.GetDurability()), console.TimeCell(k.GetCreatedAt())})
+		rows = append(rows, []string{k.GetName(), db, formatDurability(k.GetDurability()), console.FormatTime(k.GetCreatedAt())})
 	}
 	return a.Table([]string{"KEYSPACE", "DATABASE", "DURABILITY", "CREATED"}, rows)
 }
@@ -122,20 +124,22 @@ func (a *App) keyspaceShow() *cobra.Command {
 func (a *App) keyspaceSet() *cobra.Command {
 	var durability string
 	cmd := &cobra.Command{
-		Use: "set KEYSPACE", Short: "Change a keyspace", Args: console.ExactArgs("KEYSPACE"),
+		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy",
+		Example: "  pelorus keyspace set commerce --durability cross_cell",
+		Args:    console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := parseDurability(durability)
 			if err != nil {
 				return err
 			}
 			if d == nil {
-				return console.Usagef("nothing to change: give --durability")
+				return console.Usagef("nothing to change: specify --durability")
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "keyspace %s changed", args[0])
+			return a.PrintOutcome(res, "keyspace %s updated", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
@@ -146,18 +150,20 @@ func (a *App) keyspaceSet() *cobra.Command {
 func (a *App) keyspaceDelete() *cobra.Command {
 	var recursive, force bool
 	cmd := &cobra.Command{
-		Use: "delete KEYSPACE", Short: "Delete a keyspace's records; servers and their data stay", Args: console.ExactArgs("KEYSPACE"),
+		Use: "delete KEYSPACE", Short: "Delete a keyspace from the topology, keeping its servers and data",
+		Example: "  pelorus keyspace delete staging --recursive",
+		Args:    console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.DeleteKeyspaceRequest{Name: &args[0], Recursive: &recursive, Force: &force}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.DeleteKeyspace, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "keyspace %s deleted", args[0])
+			return a.PrintOutcome(res, "keyspace %s deleted", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&recursive, "recursive", false, "with its shards and tablets")
-	cmd.Flags().BoolVar(&force, "force", false, "although a shard is serving")
+	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the keyspace's shards and tablets")
+	cmd.Flags().BoolVar(&force, "force", false, "delete the keyspace even if a shard is serving (its queries will fail)")
 	return cmd
 }

@@ -24,13 +24,13 @@ import (
 
 const defaultDir = "./pelorus-data"
 
-// stopTime bounds the end of a local cluster after an interrupt, when the command's own context has ended.
-const stopTime = 2 * time.Minute
+// localStopTimeout limits the shutdown of a local cluster after an interrupt has canceled the command's context.
+const localStopTimeout = 2 * time.Minute
 
 func (a *App) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "local", Short: "A whole cluster on this machine", GroupID: groupLocal, RunE: console.HelpOnly,
-		Long: "A whole cluster on this machine: real servers, every role a process of its own, all of it in one directory.",
+		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: console.HelpOnly,
+		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
 	cmd.AddCommand(a.upCommand(), a.downCommand(), a.psCommand(), a.addShardsCommand(), a.addTabletCommand(), a.restartCommand())
 	return cmd
@@ -47,15 +47,12 @@ type upFlags struct {
 func (a *App) upCommand() *cobra.Command {
 	var f upFlags
 	cmd := &cobra.Command{
-		Use: "up", Short: "Start a cluster on this machine", Args: console.NoArgs,
-		Long: `Start a whole cluster on this machine. Without arguments: keyspace commerce with the shards -80 and 80-, one primary
-and two replicas each, one control node, one gateway, embedded etcd. Everything listens on 127.0.0.1 only; log in as root
-without password. Started again on the same directory it continues with the data that is there.
-
-Without --detach it stays in the foreground, starts processes again that end, and ends the cluster on Ctrl-C (or when the terminal closes). With --detach
-nobody looks after the processes: ` + "`pelorus local ps` shows those that ended, and `pelorus up`" + ` or
-` + "`pelorus local restart NAME`" + ` starts them again. Agents restart their servers in both cases. A start that fails or is interrupted
-ends what it has started; the data stays, and the next start continues with it.`,
+		Use: "up", Short: "Start a local cluster",
+		Example: "  pelorus up\n" +
+			"  pelorus up --detach --flavor mariadb --replicas 1\n" +
+			"  pelorus up --config examples/shop/cluster.yaml",
+		Args: console.NoArgs,
+		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready contains a cluster, it is restarted with its existing data.\n\nBy default the command stays in the foreground, restarts processes that exit, and\nstops the cluster on Ctrl-C or when the terminal closes.\n\nWith --detach the processes are not supervised. Use " + "`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " + "`pelorus local restart NAME`" + " to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nIf startup fails or is interrupted, the command stops the processes it started.\nThe data is kept, and the next start resumes from there.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)
 			if err != nil {
@@ -65,53 +62,52 @@ ends what it has started; the data stays, and the next start continues with it.`
 		},
 	}
 	fl := cmd.Flags()
-	fl.StringVar(&f.dir, "dir", defaultDir, "the cluster's directory")
-	fl.StringVar(&f.flavor, "flavor", shape.FlavorAuto, "auto, mysql or mariadb")
-	fl.StringVar(&f.mysqld, "mysqld", "", "server program (default: the one that is installed)")
-	fl.StringVar(&f.config, "config", "", "YAML file: flavor, cells, gateways, controls, server_options, keyspaces")
-	fl.StringVar(&f.keyspace, "keyspace", "commerce", "name of the keyspace")
-	fl.StringSliceVar(&f.shards, "shards", []string{"-80", "80-"}, "its shards; - for one that is not sharded")
-	fl.IntVar(&f.replicas, "replicas", 2, "replicas of each shard")
-	fl.StringVar(&f.schema, "schema", "", "SQL file to apply to the keyspace when it is made")
-	fl.StringVar(&f.vschema, "vschema", "", "vschema (JSON) to apply to the keyspace when it is made")
-	fl.StringSliceVar(&f.cells, "cells", []string{"zone1"}, "cells; the tablets of a shard are spread over them")
-	fl.IntVar(&f.gatewayPort, "gateway-port", 15306, "port of the first gateway; 0 for any free one")
-	fl.IntVar(&f.controlPort, "control-port", 15000, "port of the first control node; 0 for any free one")
-	fl.StringSliceVar(&f.etcd, "etcd", nil, "use this etcd instead of an embedded one")
-	fl.StringArrayVar(&f.bins, "bin", nil, "ROLE=PATH: run that role (topo, control, gateway, tablet) from another build; repeatable")
-	fl.BoolVar(&f.detach, "detach", false, "return when the cluster is ready")
+	fl.StringVar(&f.dir, "dir", defaultDir, "directory of the local cluster")
+	fl.StringVar(&f.flavor, "flavor", shape.FlavorAuto, "server flavor: auto, mysql or mariadb")
+	fl.StringVar(&f.mysqld, "mysqld", "", "path to the mysqld or mariadbd binary (default: detect the installed one)")
+	fl.StringVar(&f.config, "config", "", "YAML file that defines the cluster (keys: flavor, cells, gateways, controls, server_options, keyspaces)")
+	fl.StringVar(&f.keyspace, "keyspace", "commerce", "name of the keyspace to create")
+	fl.StringSliceVar(&f.shards, "shards", []string{"-80", "80-"}, "comma-separated key ranges of the shards, or - for an unsharded keyspace")
+	fl.IntVar(&f.replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
+	fl.StringVar(&f.schema, "schema", "", "SQL file to apply when the keyspace is created")
+	fl.StringVar(&f.vschema, "vschema", "", "vschema JSON file to apply when the keyspace is created")
+	fl.StringSliceVar(&f.cells, "cells", []string{"zone1"}, "comma-separated cells to spread each shard's tablets across")
+	fl.IntVar(&f.gatewayPort, "gateway-port", 15306, "MySQL port of the first gateway (0 picks a free port)")
+	fl.IntVar(&f.controlPort, "control-port", 15000, "port of the first control node (0 picks a free port)")
+	fl.StringSliceVar(&f.etcd, "etcd", nil, "endpoints of an external etcd to use instead of the embedded one")
+	fl.StringArrayVar(&f.bins, "bin", nil, "run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
+	fl.BoolVar(&f.detach, "detach", false, "run the cluster in the background and return once it is ready")
 	return cmd
 }
 
-// options turns flags into what devcluster wants to know. Flags that describe the shape count only when they were given, so
-// that `up` continues with any cluster that is there.
+// options converts the flags to devcluster options. Flags that define the cluster apply only if they were set explicitly, so that a plain `up` can restart any existing cluster.
 func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	changed := cmd.Flags().Changed
 	o := devcluster.Options{Dir: f.dir, Mysqld: f.mysqld, Etcd: f.etcd}
 	if f.dir == "" {
-		return o, errors.New("--dir names no directory")
+		return o, errors.New("--dir must not be empty")
 	}
 	if f.mysqld != "" {
-		if _, err := program(f.mysqld); err != nil {
+		if _, err := executablePath(f.mysqld); err != nil {
 			return o, fmt.Errorf("--mysqld: %w", err)
 		}
 	}
 	for _, url := range f.etcd {
 		if !strings.HasPrefix(url, "http://") && !strings.HasPrefix(url, "https://") {
-			return o, fmt.Errorf("--etcd %s: an endpoint is a URL such as http://127.0.0.1:2379", url)
+			return o, fmt.Errorf("--etcd %s: endpoint must be a URL such as http://127.0.0.1:2379", url)
 		}
 	}
-	if err := f.ports(changed, &o); err != nil {
+	if err := f.applyPorts(changed, &o); err != nil {
 		return o, err
 	}
-	if err := f.binaries(&o); err != nil {
+	if err := f.applyBinaries(&o); err != nil {
 		return o, err
 	}
-	if err := f.shape(changed, &o); err != nil {
+	if err := f.applySpec(changed, &o); err != nil {
 		return o, err
 	}
-	// What was said is checked at once, with the default for the rest, so that nonsense is wrong usage also where a cluster is there.
-	spec := shape.Default()
+	// Validate the given flags now, using defaults for the rest. An invalid value is then a usage error even if the directory already contains a cluster.
+	spec := shape.DefaultConfig()
 	if o.Spec != nil {
 		spec = *o.Spec
 	}
@@ -127,34 +123,34 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	return o, spec.CheckFiles()
 }
 
-func (f *upFlags) ports(changed func(string) bool, o *devcluster.Options) error {
+func (f *upFlags) applyPorts(changed func(string) bool, o *devcluster.Options) error {
 	for _, p := range []struct {
 		flag string
 		port *int
 		out  **int
 	}{{"gateway-port", &f.gatewayPort, &o.GatewayPort}, {"control-port", &f.controlPort, &o.ControlPort}} {
 		if *p.port < 0 || *p.port > 65535 {
-			return fmt.Errorf("--%s %d: a port is a number up to 65535, or 0 for any free one", p.flag, *p.port)
+			return fmt.Errorf("--%s %d: port must be a number up to 65535, or 0 to pick a free port", p.flag, *p.port)
 		}
 		if changed(p.flag) {
 			*p.out = p.port
 		}
 	}
 	if f.gatewayPort == f.controlPort && f.gatewayPort != 0 {
-		return fmt.Errorf("--gateway-port and --control-port are both %d: choose two", f.gatewayPort)
+		return fmt.Errorf("--gateway-port and --control-port are both %d: they must differ", f.gatewayPort)
 	}
 	return nil
 }
 
-func (f *upFlags) binaries(o *devcluster.Options) error {
+func (f *upFlags) applyBinaries(o *devcluster.Options) error {
 	o.Binaries = map[string]string{}
 	roles := []string{devcluster.RoleTopo, devcluster.RoleControl, devcluster.RoleGateway, devcluster.RoleTablet}
 	for _, b := range f.bins {
 		role, path, ok := strings.Cut(b, "=")
 		if !ok || !slices.Contains(roles, role) {
-			return fmt.Errorf("--bin %s: want ROLE=PATH with a role of %s", b, strings.Join(roles, ", "))
+			return fmt.Errorf("--bin %s: want ROLE=PATH, where ROLE is one of %s", b, strings.Join(roles, ", "))
 		}
-		path, err := program(path)
+		path, err := executablePath(path)
 		if err != nil {
 			return fmt.Errorf("--bin %s: %w", b, err)
 		}
@@ -163,21 +159,21 @@ func (f *upFlags) binaries(o *devcluster.Options) error {
 	return nil
 }
 
-// shape sets the spec if any flag describes one.
-func (f *upFlags) shape(changed func(string) bool, o *devcluster.Options) error {
+// applySpec sets o.Spec if --config or any keyspace flag was given.
+func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) error {
 	short := []string{"keyspace", "shards", "replicas", "schema", "vschema"}
 	anyShort := slices.ContainsFunc(short, changed)
 	switch {
 	case changed("config") && anyShort:
-		return fmt.Errorf("--config describes the keyspaces: it goes without --%s", strings.Join(short, ", --"))
+		return fmt.Errorf("--config cannot be combined with --%s", strings.Join(short, ", --"))
 	case changed("config"):
-		spec, err := shape.Load(f.config)
+		spec, err := shape.LoadConfig(f.config)
 		o.Spec = &spec
 		return err
 	case !anyShort:
 		return nil
 	}
-	k := shape.Keyspace{Name: f.keyspace, Shards: f.shards, Replicas: &f.replicas}
+	k := shape.KeyspaceConfig{Name: f.keyspace, Shards: f.shards, Replicas: &f.replicas}
 	for _, file := range []struct {
 		in  string
 		out *string
@@ -191,14 +187,14 @@ func (f *upFlags) shape(changed func(string) bool, o *devcluster.Options) error 
 		}
 		*file.out = path
 	}
-	spec := shape.Default()
-	spec.Keyspaces = []shape.Keyspace{k}
+	spec := shape.DefaultConfig()
+	spec.Keyspaces = []shape.KeyspaceConfig{k}
 	o.Spec = &spec
 	return nil
 }
 
 func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
-	// Who reads our output may be gone before us: a signal that is caught keeps us alive to end the cluster in order.
+	// The reader of stdout may exit first. Catch SIGPIPE so that this process survives to shut the cluster down cleanly.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
@@ -211,19 +207,19 @@ func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
 	if detach {
 		return nil
 	}
-	fmt.Fprintln(a.Out, "\nCtrl-C ends the cluster; its data stays.")
+	fmt.Fprintln(a.Out, "\nPress Ctrl-C to stop the cluster. Its data is kept.")
 	c.Supervise(ctx, func(text string) { fmt.Fprintln(a.Out, text) })
 	if ctx.Err() == nil {
-		fmt.Fprintln(a.Out, "another command has ended the cluster")
+		fmt.Fprintln(a.Out, "the cluster was stopped by another command")
 		return nil
 	}
-	fmt.Fprintln(a.Out, "\nending the cluster ...")
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTime)
+	fmt.Fprintln(a.Out, "\nstopping the cluster ...")
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), localStopTimeout)
 	defer cancel()
-	return localError(devcluster.Down(end, devcluster.DownOptions{Dir: c.Dir}, a.Out))
+	return localError(devcluster.Down(stopCtx, devcluster.DownOptions{Dir: c.Dir}, a.Out))
 }
 
-// printCluster is the block that tells a newcomer where to go: every command in it can be pasted.
+// printCluster prints how to connect to the cluster and manage it. Every command in the output can be pasted into a shell.
 func (a *App) printCluster(c *devcluster.Cluster) {
 	host, port, _ := strings.Cut(c.Gateway, ":")
 	keyspace, _, _ := strings.Cut(c.Shards[len(c.Shards)-1], "/")
@@ -234,8 +230,8 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 	if own, err := filepath.Abs(defaultDir); err != nil || own != c.Dir {
 		dir = " --dir " + c.Dir
 	}
-	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n", c.Took.Seconds(), console.Counted(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
-		console.Counted(c.Servers, "server"), c.Flavor, c.Mysqld)
+	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n", c.Took.Seconds(), console.Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
+		console.Pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
@@ -244,7 +240,7 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 		{"processes", a.Name + " local ps" + dir},
 		{"logs", c.Dir + "/logs"},
 		{"etcd", strings.Join(c.Etcd, ",")},
-		{"end", a.Name + " down" + dir + "   (with --purge also its data)"},
+		{"stop", a.Name + " down" + dir + "   (add --purge to delete its data)"},
 	} {
 		fmt.Fprintf(a.Out, "  %-10s %s\n", line[0], line[1])
 	}
@@ -253,25 +249,28 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 func (a *App) downCommand() *cobra.Command {
 	var o devcluster.DownOptions
 	cmd := &cobra.Command{
-		Use: "down", Short: "End the cluster on this machine", Args: console.NoArgs,
+		Use: "down", Short: "Stop the local cluster",
+		Example: "  pelorus down\n" +
+			"  pelorus down --purge",
+		Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			err := devcluster.Down(cmd.Context(), o, a.Out)
 			if errors.Is(err, devcluster.ErrNoCluster) {
-				fmt.Fprintln(a.Out, "nothing runs:", err)
+				fmt.Fprintln(a.Out, "nothing to stop:", err)
 				return nil
 			}
 			return localError(err)
 		},
 	}
-	cmd.Flags().StringVar(&o.Dir, "dir", defaultDir, "the cluster's directory")
-	cmd.Flags().BoolVar(&o.Purge, "purge", false, "remove the directory with all data")
+	cmd.Flags().StringVar(&o.Dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().BoolVar(&o.Purge, "purge", false, "also delete the cluster directory (all data will be lost)")
 	return cmd
 }
 
 func (a *App) psCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
-		Use: "ps", Short: "List the processes of the cluster", Args: console.NoArgs,
+		Use: "ps", Short: "List the processes of the local cluster", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list, err := devcluster.List(cmd.Context(), dir)
 			if err != nil {
@@ -295,14 +294,14 @@ func (a *App) psCommand() *cobra.Command {
 				return err
 			}
 			if dead > 0 {
-				fmt.Fprintf(a.Err, "%d of %d processes do not run: `pelorus up --detach --dir %s` starts them all, `pelorus local restart NAME --dir %s` one of them\n",
+				fmt.Fprintf(a.Err, "%d of %d processes are not running: start all with `pelorus up --detach --dir %s`, or one with `pelorus local restart NAME --dir %s`\n",
 					dead, len(list), dir, dir)
 			}
 			return nil
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&dir, "dir", defaultDir, "the cluster's directory")
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	return cmd
 }
 
@@ -310,7 +309,7 @@ func (a *App) addShardsCommand() *cobra.Command {
 	var dir string
 	var replicas int
 	cmd := &cobra.Command{
-		Use: "add-shards KEYSPACE RANGES", Short: "Add shards with their tablets, to reshard into", Args: console.ExactArgs("KEYSPACE", "RANGES"),
+		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard", Args: console.ExactArgs("KEYSPACE", "RANGES"),
 		Example: "  pelorus local add-shards commerce -40,40-80",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names := strings.Split(args[1], ",")
@@ -322,22 +321,24 @@ func (a *App) addShardsCommand() *cobra.Command {
 			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.Out))
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", defaultDir, "the cluster's directory")
-	cmd.Flags().IntVar(&replicas, "replicas", 2, "replicas of each shard")
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().IntVar(&replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
 	return cmd
 }
 
 func (a *App) addTabletCommand() *cobra.Command {
 	var dir, typ, cell string
 	cmd := &cobra.Command{
-		Use: "add-tablet KEYSPACE/SHARD", Short: "Add a tablet to a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "add-tablet KEYSPACE/SHARD", Short: "Add a tablet to a shard",
+		Example: "  pelorus local add-tablet commerce/-80 --type rdonly",
+		Args:    console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !slices.Contains([]string{"replica", "rdonly", "spare", "drained"}, typ) {
-				return console.Usagef("a tablet cannot be added as %q: choose replica, rdonly, spare or drained", typ)
+				return console.Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
 			}
 			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.Out)
 			if err != nil {
@@ -347,51 +348,53 @@ func (a *App) addTabletCommand() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", defaultDir, "the cluster's directory")
-	cmd.Flags().StringVar(&typ, "type", "replica", "replica, rdonly, spare or drained")
-	cmd.Flags().StringVar(&cell, "cell", "", "cell (default: the first)")
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().StringVar(&typ, "type", "replica", "tablet type: replica, rdonly, spare or drained")
+	cmd.Flags().StringVar(&cell, "cell", "", "cell of the new tablet (default: the cluster's first cell)")
 	return cmd
 }
 
 func (a *App) restartCommand() *cobra.Command {
 	var dir, bin string
 	cmd := &cobra.Command{
-		Use: "restart NAME", Short: "End a process of the cluster and start it again", Args: console.ExactArgs("NAME"),
+		Use: "restart NAME", Short: "Restart one process of the local cluster",
+		Example: "  pelorus local restart gateway-1",
+		Args:    console.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.Out))
 		},
 	}
-	cmd.Flags().StringVar(&dir, "dir", defaultDir, "the cluster's directory")
-	cmd.Flags().StringVar(&bin, "bin", "", "run it from another build from now on")
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().StringVar(&bin, "bin", "", "pelorus binary to use for this process from now on")
 	return cmd
 }
 
-// localError gives devcluster's errors their exit codes.
+// localError attaches an exit code to a devcluster error.
 func localError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrOtherShape), errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
+	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrConfigMismatch), errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
 		return &console.CodedError{Code: console.ExitRefused, Err: err}
-	case errors.Is(err, devcluster.ErrUnknown), errors.Is(err, devcluster.ErrWrongServer):
+	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
 		return &console.CodedError{Code: console.ExitUsage, Err: err}
 	}
 	return err
 }
 
-// program is the absolute path of a program file.
-func program(path string) (string, error) {
+// executablePath checks that path is an executable file and returns its absolute path.
+func executablePath(path string) (string, error) {
 	path, err := readableFile(path)
 	if err != nil {
 		return "", err
 	}
 	if st, err := os.Stat(path); err != nil || st.Mode()&0o111 == 0 {
-		return "", fmt.Errorf("%s is not a program", path)
+		return "", fmt.Errorf("%s is not executable", path)
 	}
 	return path, nil
 }
 
-// readFile reads a file that a flag names; "-" is the standard input.
+// readFile reads the file named by a flag. The path "-" means standard input.
 func (a *App) readFile(path string) (string, error) {
 	const limit = 64 << 20
 	in := a.In

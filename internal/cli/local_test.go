@@ -9,8 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// TestUpRefuses is what `up` and its kin say of wrong input, without a server: the reason, the exit code, and nothing left behind.
-func TestUpRefuses(t *testing.T) {
+// TestLocalCommandsRejectInvalidInput checks the error message and exit code for invalid input, and that no files are left behind. It needs no server.
+func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 	base := t.TempDir()
 	file := func(name, text string) string {
 		path := filepath.Join(base, name)
@@ -36,20 +36,20 @@ func TestUpRefuses(t *testing.T) {
 	}{
 		{console.ExitUsage, "unknown flag: --nonsense", []string{"up", "--nonsense"}},
 		{console.ExitUsage, "takes no argument", []string{"up", "now"}},
-		{console.ExitUsage, "none of auto, mysql, mariadb", []string{"up", "--flavor", "postgres"}},
+		{console.ExitUsage, "must be auto, mysql or mariadb", []string{"up", "--flavor", "postgres"}},
 		{console.ExitUsage, "--replicas", []string{"up", "--replicas", "many"}},
 		{console.ExitUsage, "-1 replicas", []string{"up", "--replicas", "-1"}},
 		{console.ExitUsage, "up to 65535", []string{"up", "--gateway-port", "65536"}},
 		{console.ExitUsage, "up to 65535", []string{"up", "--control-port", "-1"}},
 		{console.ExitUsage, "both 17000", []string{"up", "--gateway-port", "17000", "--control-port", "17000"}},
 		{console.ExitUsage, "no such file", []string{"up", "--mysqld", "/nowhere"}},
-		{console.ExitUsage, "not a program", []string{"up", "--mysqld", plain}},
+		{console.ExitUsage, "not executable", []string{"up", "--mysqld", plain}},
 		{console.ExitUsage, "is a directory", []string{"up", "--mysqld", base}},
 		{console.ExitUsage, "want ROLE=PATH", []string{"up", "--bin", "mysqld=/bin/true"}},
 		{console.ExitUsage, "want ROLE=PATH", []string{"up", "--bin", "/bin/true"}},
 		{console.ExitUsage, "no such file", []string{"up", "--bin", "gateway=/nowhere"}},
-		{console.ExitUsage, "is a URL", []string{"up", "--etcd", "127.0.0.1"}},
-		{console.ExitUsage, "names no directory", []string{"up", "--dir", ""}},
+		{console.ExitUsage, "must be a URL", []string{"up", "--etcd", "127.0.0.1"}},
+		{console.ExitUsage, "must not be empty", []string{"up", "--dir", ""}},
 		{console.ExitUsage, "twice", []string{"up", "--cells", "a,a"}},
 		{console.ExitUsage, "no cell", []string{"up", "--cells", ""}},
 		{console.ExitUsage, "mysql", []string{"up", "--keyspace", "mysql"}},
@@ -61,13 +61,13 @@ func TestUpRefuses(t *testing.T) {
 		{console.ExitUsage, "no such file", []string{"up", "--schema", "/nowhere"}},
 		{console.ExitUsage, "is a directory", []string{"up", "--vschema", base}},
 		{console.ExitUsage, "vschema of keyspace commerce", []string{"up", "--vschema", file("bad.json", `{"shraded": true}`)}},
-		{console.ExitUsage, "goes without", []string{"up", "--config", plain, "--keyspace", "k"}},
+		{console.ExitUsage, "cannot be combined", []string{"up", "--config", plain, "--keyspace", "k"}},
 		{console.ExitUsage, "no such file", []string{"up", "--config", "/nowhere"}},
 		{console.ExitUsage, "no such file", []string{"up", "--config", ""}},
-		{console.ExitUsage, "not a configuration", []string{"up", config("list", "- a")}},
+		{console.ExitUsage, "not a valid configuration", []string{"up", config("list", "- a")}},
 		{console.ExitUsage, "keyspace_s", []string{"up", config("unknown", "keyspace_s: []")}},
 		{console.ExitUsage, "replica", []string{"up", config("unknown2", keyspaces(`{name: k, shards: ["-"], replica: 1}`))}},
-		{console.ExitUsage, "described twice", []string{"up", config("twice", keyspaces(`{name: k, shards: ["-"]}, {name: k, shards: ["-"]}`))}},
+		{console.ExitUsage, "defined twice", []string{"up", config("twice", keyspaces(`{name: k, shards: ["-"]}, {name: k, shards: ["-"]}`))}},
 		{console.ExitUsage, "overlap", []string{"up", config("overlap", keyspaces(`{name: k, shards: ["-80", "40-"]}`))}},
 		{console.ExitUsage, "80-", []string{"up", config("gap", keyspaces(`{name: k, shards: ["-40", "80-"]}`))}},
 		{console.ExitUsage, "0 gateways", []string{"up", config("none", "gateways: 0")}},
@@ -76,14 +76,14 @@ func TestUpRefuses(t *testing.T) {
 		{console.ExitUsage, "bad.json", []string{"up", config("vschema", keyspaces(`{name: k, shards: ["-"], vschema: bad.json}`))}},
 		{console.ExitFailed, "not a directory", []string{"up", "--dir", plain, "--schema", schema}},
 		{console.ExitFailed, "not a directory", []string{"up", "--dir", filepath.Join(plain, "below")}},
-		{console.ExitFailed, "is damaged", []string{"up", "--dir", damaged}},
-		{console.ExitFailed, "use the program that made it", []string{"up", "--dir", newer}},
-		{console.ExitFailed, "is damaged", []string{"down", "--dir", damaged}},
-		{console.ExitFailed, "is damaged", []string{"local", "ps", "--dir", damaged}},
-		{console.ExitRefused, "no state.json of a cluster", []string{"up", "--dir", foreign}},
+		{console.ExitFailed, "is corrupt", []string{"up", "--dir", damaged}},
+		{console.ExitFailed, "use the binary that created it", []string{"up", "--dir", newer}},
+		{console.ExitFailed, "is corrupt", []string{"down", "--dir", damaged}},
+		{console.ExitFailed, "is corrupt", []string{"local", "ps", "--dir", damaged}},
+		{console.ExitRefused, "no state.json", []string{"up", "--dir", foreign}},
 		{console.ExitRefused, "no local cluster", []string{"local", "ps", "--dir", filepath.Join(base, "none")}},
 		{console.ExitRefused, "no local cluster", []string{"local", "restart", "gateway-1", "--dir", filepath.Join(base, "none")}},
-		{console.ExitUsage, "needs NAME", []string{"local", "restart"}},
+		{console.ExitUsage, "requires NAME", []string{"local", "restart"}},
 		{console.ExitUsage, "zz", []string{"local", "add-shards", "k", "zz", "--dir", filepath.Join(base, "none")}},
 		{console.ExitUsage, "KEYSPACE/SHARD", []string{"local", "add-tablet", "k"}},
 	} {
@@ -94,17 +94,17 @@ func TestUpRefuses(t *testing.T) {
 		}
 		code, out, errOut := run(t, "", args...)
 		if code != c.code || out != "" || !strings.HasPrefix(errOut, "pelorus: ") || !strings.Contains(errOut, c.want) {
-			t.Errorf("pelorus %q: exit code %d, want %d; output %q; it says %q, want %q in it", args, code, c.code, out, errOut, c.want)
+			t.Errorf("pelorus %q: exit code %d, want %d; stdout %q; stderr %q, want it to contain %q", args, code, c.code, out, errOut, c.want)
 		}
 		if _, err := os.Stat(dir); err == nil {
 			t.Fatalf("pelorus %q left a directory behind", args)
 		}
 	}
 	if b, err := os.ReadFile(filepath.Join(foreign, "topo/mine.txt")); err != nil || string(b) != "mine" {
-		t.Errorf("a file of somebody else: %q, %v", b, err)
+		t.Errorf("unrelated file was modified: %q, %v", b, err)
 	}
 	entries, err := os.ReadDir(foreign)
 	if err != nil || len(entries) != 1 {
-		t.Errorf("a refused directory holds %v now (%v)", entries, err)
+		t.Errorf("rejected directory now contains %v (%v)", entries, err)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// readableFile is the absolute path of a file that exists.
+// readableFile checks that path exists and is not a directory, and returns its absolute path.
 func readableFile(path string) (string, error) {
 	st, err := os.Stat(path)
 	if err != nil {
@@ -21,11 +21,11 @@ func readableFile(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// ranges matches a list of key ranges that begins with a hyphen, such as -40,40-80, and so looks like flags.
-var ranges = regexp.MustCompile(`^-[0-9a-fA-F]+(,[0-9a-fA-F]*-[0-9a-fA-F]*)*$`)
+// keyRangeList matches a list of key ranges that starts with a hyphen, such as -40,40-80. The flag parser would mistake it for flags.
+var keyRangeList = regexp.MustCompile(`^-[0-9a-fA-F]+(,[0-9a-fA-F]*-[0-9a-fA-F]*)*$`)
 
-// rangesLast moves such a list, where it is an argument of add-shards, behind a "--", which ends the flags.
-func rangesLast(args []string) []string {
+// escapeKeyRanges moves such an argument of add-shards after "--", which ends flag parsing.
+func escapeKeyRanges(args []string) []string {
 	at := slices.Index(args, "add-shards")
 	if at < 0 || slices.Contains(args, "--") {
 		return args
@@ -33,7 +33,7 @@ func rangesLast(args []string) []string {
 	var rest, moved []string
 	for i, a := range args {
 		value := i > 0 && strings.HasPrefix(args[i-1], "--") && !strings.Contains(args[i-1], "=")
-		if i > at && !value && ranges.MatchString(a) {
+		if i > at && !value && keyRangeList.MatchString(a) {
 			moved = append(moved, a)
 		} else {
 			rest = append(rest, a)

@@ -16,14 +16,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 )
 
-// roleCommand is the command of one role: flags come from its configuration, and each may be given by the environment too, as
-// PELORUS_ROLE_FLAG. run ends when ctx does; what it returns then is not a failure.
+// roleCommand builds the command for a server role. Each flag can also be set with the environment variable PELORUS_ROLE_FLAG. run must return when ctx is canceled; the cancellation error is not treated as a failure.
 func (a *App) roleCommand(role, short string, flags func(*pflag.FlagSet), validate func() error, run func(context.Context, *slog.Logger) error) *cobra.Command {
 	logs := obs.DefaultLogConfig()
 	cmd := &cobra.Command{
 		Use:     role,
 		Short:   short,
-		Long:    short + ".\n\nEach flag may be given by the environment too: --log-level as " + envName(role, "log-level") + ".\nIt runs until SIGTERM or an interrupt.",
+		Long:    short + ".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") + ". Flags take precedence.",
 		GroupID: groupRoles,
 		Args:    console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -45,8 +44,8 @@ func (a *App) roleCommand(role, short string, flags func(*pflag.FlagSet), valida
 		},
 	}
 	flags(cmd.Flags())
-	cmd.Flags().StringVar(&logs.Format, "log-format", logs.Format, "text or json")
-	cmd.Flags().StringVar(&logs.Level, "log-level", logs.Level, "debug, info, warn or error")
+	cmd.Flags().StringVar(&logs.Format, "log-format", logs.Format, "log format: text or json")
+	cmd.Flags().StringVar(&logs.Level, "log-level", logs.Level, "minimum log level: debug, info, warn or error")
 	return cmd
 }
 
@@ -54,7 +53,7 @@ func envName(role, flag string) string {
 	return "PELORUS_" + strings.ToUpper(role+"_"+strings.ReplaceAll(flag, "-", "_"))
 }
 
-// fromEnvironment sets the flags that the command line did not.
+// fromEnvironment reads from the environment every flag that was not set on the command line.
 func fromEnvironment(flags *pflag.FlagSet, role string, lookup func(string) (string, bool)) error {
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -70,18 +69,18 @@ func fromEnvironment(flags *pflag.FlagSet, role string, lookup func(string) (str
 	return nil
 }
 
-// etcdFlags are those of every role that reads the topology.
+// etcdFlags adds the flags shared by all roles that read the topology.
 func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
-	f.StringSliceVar(endpoints, "etcd", *endpoints, "endpoints of etcd, such as http://127.0.0.1:15379")
-	f.StringVar(prefix, "etcd-prefix", *prefix, "where the cluster's keys are in etcd")
+	f.StringSliceVar(endpoints, "etcd", *endpoints, "comma-separated etcd endpoints, such as http://127.0.0.1:15379")
+	f.StringVar(prefix, "etcd-prefix", *prefix, "etcd key prefix of this cluster")
 }
 
 func (a *App) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
-	return a.roleCommand("topo", "Run an embedded etcd of one node, for a local or small cluster", func(f *pflag.FlagSet) {
-		f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "directory of etcd's data")
+	return a.roleCommand("topo", "Run a single-node embedded etcd for a local or small cluster", func(f *pflag.FlagSet) {
+		f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
 		f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")
-		f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for clients")
-		f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port of etcd's own protocol")
+		f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for etcd client connections")
+		f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port for etcd peer traffic")
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error { return embed.Run(ctx, cfg, log) })
 }

@@ -16,38 +16,38 @@ import (
 
 func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*pflag.FlagSet) {
 	return func(f *pflag.FlagSet) {
-		f.StringVar(&cfg.Alias, "alias", cfg.Alias, "the tablet's name: CELL-NUMBER")
-		f.StringVar(&cfg.Keyspace, "keyspace", cfg.Keyspace, "keyspace that it belongs to")
-		f.StringVar(&cfg.Shard, "shard", cfg.Shard, "shard that it belongs to")
-		f.StringVar(&cfg.Type, "type", cfg.Type, "type to register with when it is new: replica, rdonly, spare or drained")
-		f.StringVar(&cfg.Dir, "dir", cfg.Dir, "directory of the server and the agent, absolute")
+		f.StringVar(&cfg.Alias, "alias", cfg.Alias, "tablet alias in the form CELL-NUMBER, such as zone1-101")
+		f.StringVar(&cfg.Keyspace, "keyspace", cfg.Keyspace, "keyspace that the tablet belongs to")
+		f.StringVar(&cfg.Shard, "shard", cfg.Shard, "shard that the tablet belongs to")
+		f.StringVar(&cfg.Type, "type", cfg.Type, "initial type of a new tablet: replica, rdonly, spare or drained")
+		f.StringVar(&cfg.Dir, "dir", cfg.Dir, "absolute path of the directory for MySQL data and agent state")
 		f.StringVar(bind, "bind", *bind, "address that the agent listens on")
 		f.IntVar(port, "port", *port, "port that the agent listens on")
-		f.StringVar(&cfg.Host, "host", cfg.Host, "name or address by which others reach this machine")
+		f.StringVar(&cfg.Host, "host", cfg.Host, "host name or IP address that other nodes use to reach this tablet")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
-		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials, "file with the accounts on the servers")
-		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary, "mysqld or mariadbd, absolute")
-		f.IntVar(&cfg.ServerPort, "server-port", cfg.ServerPort, "port that the server listens on")
-		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the server listens on")
-		f.Int64Var(&cfg.BufferPoolBytes, "buffer-pool-bytes", cfg.BufferPoolBytes, "the server's InnoDB buffer pool")
-		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema, "turn the server's performance schema on")
-		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions, "a line for the server's options file; repeatable")
-		f.StringVar(&cfg.Adopt, "adopt", cfg.Adopt, "look after a server that runs already: its socket, or HOST:PORT")
-		f.StringVar(&cfg.DBName, "db-name", cfg.DBName, "the keyspace's database (default: as the keyspace's record says)")
-		f.DurationVar(&cfg.Lease, "lease", cfg.Lease, "life of a primary's lease: how long it may be cut off before it fences itself")
-		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval, "how often a primary writes its heartbeat")
-		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval, "how often the server's status is read")
-		f.DurationVar(&cfg.KeepInterval, "keep-interval", cfg.KeepInterval, "how often the server is compared with its role, besides at each change")
-		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields, "for tests: fields of the status, by number, that are not reported, as by an older release: 11,12.4")
-		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes, "free space below which the agent calls itself unhealthy")
+		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials, "file of credentials for the accounts on the MySQL servers")
+		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary, "absolute path of the mysqld or mariadbd binary")
+		f.IntVar(&cfg.ServerPort, "server-port", cfg.ServerPort, "port that the MySQL server listens on")
+		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the MySQL server listens on")
+		f.Int64Var(&cfg.BufferPoolBytes, "buffer-pool-bytes", cfg.BufferPoolBytes, "size of the InnoDB buffer pool, in bytes")
+		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema, "enable the Performance Schema on the MySQL server")
+		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions, "line to add to the MySQL option file (repeatable)")
+		f.StringVar(&cfg.Adopt, "adopt", cfg.Adopt, "manage an already running MySQL server, given as a socket path or HOST:PORT")
+		f.StringVar(&cfg.DBName, "db-name", cfg.DBName, "database name of the keyspace (default: taken from the keyspace record)")
+		f.DurationVar(&cfg.Lease, "lease", cfg.Lease, "primary lease duration; a primary that cannot renew its lease in this time fences itself")
+		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval, "interval between heartbeat writes on a primary")
+		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval, "interval between status polls of the MySQL server")
+		f.DurationVar(&cfg.ReconcileInterval, "keep-interval", cfg.ReconcileInterval, "interval between reconciliations of the server with its desired state (changes also trigger one)")
+		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields, "for testing: status field numbers to omit, such as 11,12.4, to simulate an older release")
+		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes, "report the tablet as unhealthy when free disk space falls below this many bytes")
 	}
 }
 
-// tabletRole is `pelorus tablet`: with flags it runs an agent, and below it are the commands that look at tablets.
+// tabletRole builds `pelorus tablet`. Given an alias, the command runs an agent. It is also the parent of the tablet management commands.
 func (a *App) tabletRole() *cobra.Command {
 	cfg := agent.DefaultConfig()
 	bind, port := "127.0.0.1", 15100
-	cmd := a.roleCommand("tablet", "Tablets: run the agent of one, or look at them",
+	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias), or manage tablets",
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {
 			cfg.Listen = net.JoinHostPort(bind, strconv.Itoa(port))

@@ -1,7 +1,6 @@
-// Package cli is the command line of Pelorus: the roles as processes (`pelorus gateway`, ...), the client of control
-// (`pelorus keyspace list`, ...), the local cluster (`pelorus up`, ...), and tools that need no cluster (`pelorus vindex map`).
+// Package cli implements the pelorus command line: the server roles (`pelorus gateway`), the client of the control API (`pelorus keyspace list`), the local cluster (`pelorus up`) and offline tools (`pelorus vindex map`).
 //
-// It parses, calls, prints, and turns errors into exit codes. It decides nothing about a cluster: control does.
+// Commands parse arguments, call the API, print the result and map errors to exit codes. All decisions about the cluster are made by the control node.
 package cli
 
 import (
@@ -18,38 +17,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/orchcmd"
 )
 
-// App is one run of the program.
+// App holds the state of one invocation.
 type App struct{ *console.Console }
 
-// Main runs the command line and returns the exit code. An interrupt, SIGTERM or the terminal's end (unless nohup has it ignored) ends the
-// command's context; a second one ends the process.
+// Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored, as under nohup) cancel the command's context. A second signal terminates the process.
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
-	ends := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) {
-		ends = append(ends, syscall.SIGHUP)
+		signals = append(signals, syscall.SIGHUP)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), ends...)
+	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	defer stop()
 	context.AfterFunc(ctx, stop)
 	return Run(ctx, args, in, out, errOut)
 }
 
-// Run is Main without signals.
+// Run is like Main but does not handle signals.
 func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
 	a := &App{&console.Console{Name: os.Args[0], In: in, Out: out, Err: errOut}}
 	root := a.root()
-	root.SetArgs(rangesLast(args))
+	root.SetArgs(escapeKeyRanges(args))
 	root.SetIn(in)
 	root.SetOut(out)
 	root.SetErr(errOut)
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		fmt.Fprintln(errOut, console.Message(err))
+		fmt.Fprintln(errOut, console.FormatError(err))
 	}
 	return console.ExitCode(err)
 }
 
-// Groups of commands in the help.
+// Command groups in the help output.
 const (
 	groupLocal = "local"
 	groupSQL   = "sql"
@@ -59,14 +57,14 @@ const (
 func (a *App) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:           "pelorus",
-		Short:         "Many MySQL or MariaDB servers as one sharded database",
-		Long:          "Pelorus: many MySQL or MariaDB servers as one sharded database.\n\n`pelorus up` starts a whole cluster on this machine.",
+		Short:         "Run many MySQL or MariaDB servers as one sharded database",
+		Long:          "Pelorus runs many MySQL or MariaDB servers as one sharded database.\n\nTo get started, run `pelorus up`, which starts a complete cluster on this machine.\nCluster commands connect to a control node (--control), and SQL commands connect\nto a gateway (--gateway).\n\nExit codes: 0 success, 1 failure, 2 invalid usage, 3 refused because of the\ncluster's state, 4 timeout.",
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return console.Usagef("there is no command %q; `pelorus help` lists them", args[0])
+				return console.Usagef("unknown command %q; see `pelorus help`", args[0])
 			}
 			return cmd.Help()
 		},
@@ -75,18 +73,18 @@ func (a *App) root() *cobra.Command {
 		return console.Usagef("%v; see `%s --help`", err, cmd.CommandPath())
 	})
 	root.CompletionOptions.HiddenDefaultCmd = true
-	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "A cluster on this machine:"}, &cobra.Group{ID: console.GroupCluster, Title: "Any cluster, by its control node:"},
-		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Roles, one process each:"})
+	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"}, &cobra.Group{ID: console.GroupCluster, Title: "Cluster management:"},
+		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
 	flags.StringVar(&a.ControlAddr, "control", console.EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"), "HOST:PORT of a control node (env PELORUS_CONTROL)")
-	flags.StringVar(&a.Token, "token", "", "token for control, if it wants one (env PELORUS_TOKEN)")
-	flags.DurationVar(&a.Timeout, "timeout", console.DefaultTimeout, "how long an answer of control may take")
-	up, down := a.upCommand(), a.downCommand() // short for those of `local`
+	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
+	flags.DurationVar(&a.Timeout, "timeout", console.DefaultTimeout, "maximum time to wait for a response from the control node")
+	up, down := a.upCommand(), a.downCommand() // shortcuts for `local up` and `local down`
 	up.GroupID, down.GroupID = groupLocal, groupLocal
 	root.AddCommand(up, down, a.localCommand())
 	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(), a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
-	root.AddCommand(orchcmd.Commands(a.Console)...)
+	root.AddCommand(orchcmd.OpsCommands(a.Console)...)
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.versionCommand())

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *App) vschemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vschema", Short: "VSchemas: how tables are spread over shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	show := &cobra.Command{
 		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -26,14 +26,16 @@ func (a *App) vschemaCommand() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(show) // it is JSON in any case
+	a.JSONFlag(show) // the output is always JSON
 	var file string
 	var dryRun bool
 	apply := &cobra.Command{
-		Use: "apply KEYSPACE", Short: "Check a vschema and put it in place", Args: console.ExactArgs("KEYSPACE"),
+		Use: "apply KEYSPACE", Short: "Validate and replace a keyspace's vschema",
+		Example: "  pelorus vschema apply commerce --file vschema.json",
+		Args:    console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if file == "" {
-				return console.Usagef("which file? give --file F, or --file - for the standard input")
+				return console.Usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
@@ -44,20 +46,20 @@ func (a *App) vschemaCommand() *cobra.Command {
 				return err
 			}
 			if dryRun {
-				return a.Done(res, "the vschema is valid; nothing was changed")
+				return a.PrintOutcome(res, "the vschema is valid; nothing was changed")
 			}
-			return a.Done(res, "vschema of %s applied", args[0])
+			return a.PrintOutcome(res, "vschema of %s applied", args[0])
 		},
 	}
 	a.JSONFlag(apply)
-	apply.Flags().StringVar(&file, "file", "", "the vschema as JSON; - for the standard input")
-	apply.Flags().BoolVar(&dryRun, "dry-run", false, "only check it")
+	apply.Flags().StringVar(&file, "file", "", "vschema JSON file, or - for standard input (required)")
+	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the vschema without applying it")
 	cmd.AddCommand(show, apply)
 	return cmd
 }
 
 func (a *App) routingRulesCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "routing-rules", Short: "Routing rules: which keyspace's table a name means", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	show := &cobra.Command{
 		Use: "show", Short: "Print the routing rules", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -69,14 +71,16 @@ func (a *App) routingRulesCommand() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(show) // it is JSON in any case
+	a.JSONFlag(show) // the output is always JSON
 	var file string
 	var dryRun bool
 	apply := &cobra.Command{
-		Use: "apply", Short: "Check routing rules and put them in place", Args: console.NoArgs,
+		Use: "apply", Short: "Validate and replace the routing rules",
+		Example: "  pelorus routing-rules apply --file rules.json",
+		Args:    console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
-				return console.Usagef("which file? give --file F, or --file - for the standard input")
+				return console.Usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
@@ -87,20 +91,20 @@ func (a *App) routingRulesCommand() *cobra.Command {
 				return err
 			}
 			if dryRun {
-				return a.Done(res, "the routing rules are valid; nothing was changed")
+				return a.PrintOutcome(res, "the routing rules are valid; nothing was changed")
 			}
-			return a.Done(res, "routing rules applied")
+			return a.PrintOutcome(res, "routing rules applied")
 		},
 	}
 	a.JSONFlag(apply)
-	apply.Flags().StringVar(&file, "file", "", "the rules as JSON; - for the standard input")
-	apply.Flags().BoolVar(&dryRun, "dry-run", false, "only check them")
+	apply.Flags().StringVar(&file, "file", "", "routing rules JSON file, or - for standard input (required)")
+	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the rules without applying them")
 	cmd.AddCommand(show, apply)
 	return cmd
 }
 
 func (a *App) schemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "schema", Short: "Schemas: the tables on the servers", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "schema", Short: "Show and change table definitions", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.schemaShow(), a.schemaApply())
 	return cmd
 }
@@ -111,7 +115,7 @@ func (a *App) schemaShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.GetSchemaRequest{Keyspace: &args[0], Shard: console.Given(cmd, "shard", shard), Tables: tables}
+			req := &controlv1.GetSchemaRequest{Keyspace: &args[0], Shard: console.FlagIfSet(cmd, "shard", shard), Tables: tables}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetSchema, req)
 			if err != nil {
 				return err
@@ -129,8 +133,8 @@ func (a *App) schemaShow() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&shard, "shard", "", "read them from this shard")
-	cmd.Flags().StringSliceVar(&tables, "tables", nil, "only these")
+	cmd.Flags().StringVar(&shard, "shard", "", "shard to read the schema from (default: the first shard)")
+	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to show (default: all)")
 	return cmd
 }
 
@@ -139,14 +143,20 @@ func (a *App) schemaApply() *cobra.Command {
 	var shards []string
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use: "apply KEYSPACE", Short: "Run statements on the primary of every shard", Args: console.ExactArgs("KEYSPACE"),
+		Use: "apply KEYSPACE", Short: "Run DDL statements on the primary of every shard",
+		Long: "Run DDL statements on the primary of every shard.\n\n" +
+			"The command first checks that all primaries accept writes and then changes the shards\n" +
+			"in parallel. The change is not atomic: each shard stops at its first error. The output\n" +
+			"shows how far each shard got; use --shards to retry on those that failed.",
+		Example: "  pelorus schema apply commerce --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
+		Args:    console.ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			text, err := a.statements(sql, file)
+			text, err := a.readStatements(sql, file)
 			if err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = alterTime
+				a.Timeout = schemaApplyTimeout
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema, &controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
 			if err != nil {
@@ -155,39 +165,39 @@ func (a *App) schemaApply() *cobra.Command {
 			if a.JSON {
 				err = a.PrintProto(res)
 			} else {
-				err = a.schemaResults(res)
+				err = a.printSchemaResults(res)
 			}
 			if err == nil && !dryRun && !res.GetComplete() {
-				err = fmt.Errorf("not every statement was done on every shard of %s", args[0])
+				err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement", args[0])
 			}
 			return err
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&sql, "sql", "", "the statements, with semicolons between them")
-	cmd.Flags().StringVar(&file, "file", "", "file with the statements; - for the standard input")
-	cmd.Flags().StringSliceVar(&shards, "shards", nil, "only on these shards (default: all but those that follow others in a reshard)")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say what would be run")
+	cmd.Flags().StringVar(&sql, "sql", "", "SQL statements to run, separated by semicolons")
+	cmd.Flags().StringVar(&file, "file", "", "file of SQL statements to run, or - for standard input")
+	cmd.Flags().StringSliceVar(&shards, "shards", nil, "comma-separated shards to change (default: all except those fed by a reshard stream)")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
 	return cmd
 }
 
-// alterTime is how long schema apply waits unless it is told otherwise: whoever gives up does not hear which shards have a statement, and a large table takes hours.
-const alterTime = 7 * 24 * time.Hour
+// schemaApplyTimeout is the default timeout of `schema apply`. It is long because altering a large table takes hours, and a client that times out never learns which shards applied a statement.
+const schemaApplyTimeout = 7 * 24 * time.Hour
 
-// statements takes SQL from exactly one of two flags.
-func (a *App) statements(sql, file string) (string, error) {
+// readStatements returns the SQL from --sql or --file. Exactly one of them must be set.
+func (a *App) readStatements(sql, file string) (string, error) {
 	switch {
 	case sql != "" && file != "":
-		return "", console.Usagef("give either --sql or --file")
+		return "", console.Usagef("--sql and --file are mutually exclusive")
 	case sql != "":
 		return sql, nil
 	case file != "":
 		return a.readFile(file)
 	}
-	return "", console.Usagef("which statements? give --sql S or --file F")
+	return "", console.Usagef("either --sql or --file is required")
 }
 
-func (a *App) schemaResults(res *controlv1.ApplySchemaResponse) error {
+func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 	for _, s := range res.GetStatements() {
 		fmt.Fprintf(a.Out, "%s;\n", s)
 	}
@@ -202,7 +212,7 @@ func (a *App) schemaResults(res *controlv1.ApplySchemaResponse) error {
 }
 
 func (a *App) userCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Logins of the gateways", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "user", Short: "Manage the users that can log in to gateways", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userDelete())
 	return cmd
 }
@@ -212,12 +222,14 @@ func (a *App) userSet() *cobra.Command {
 	var passwordFile string
 	var readOnly, noPassword bool
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Make or change a user", Args: console.ExactArgs("NAME"),
+		Use: "set NAME", Short: "Create or update a user",
+		Example: "  pelorus user set app --password-file app.pw --keyspaces commerce",
+		Args:    console.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: console.Given(cmd, "read-only", readOnly)}
+			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: console.FlagIfSet(cmd, "read-only", readOnly)}
 			if cmd.Flags().Changed("keyspaces") {
 				if strings.Join(keyspaces, "") == "" {
-					return console.Usagef("--keyspaces names none: name them, or '*' for all")
+					return console.Usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
 				}
 				if slices.Equal(keyspaces, []string{"*"}) {
 					keyspaces = nil
@@ -234,7 +246,7 @@ func (a *App) userSet() *cobra.Command {
 				}
 				password := strings.TrimRight(text, "\r\n")
 				if password == "" {
-					return console.Usagef("%s has no password: --no-password takes the user's away", passwordFile)
+					return console.Usagef("password file %s is empty; use --no-password to remove the user's password", passwordFile)
 				}
 				req.Password = &password
 			}
@@ -242,20 +254,20 @@ func (a *App) userSet() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "user %s set", args[0])
+			return a.PrintOutcome(res, "user %s saved", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&passwordFile, "password-file", "", "file with the password, - for the standard input (a flag's value would be seen by other users of the machine)")
-	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil, "the keyspaces that the user may use, '*' for all, as for a new user")
-	cmd.Flags().BoolVar(&noPassword, "no-password", false, "log in without one")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "may only read")
+	cmd.Flags().StringVar(&passwordFile, "password-file", "", "file containing the password, or - for standard input (keeps the password out of the process list)")
+	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil, "comma-separated keyspaces that the user may access, or '*' for all (a new user may access all)")
+	cmd.Flags().BoolVar(&noPassword, "no-password", false, "allow the user to log in without a password")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "restrict the user to read-only statements")
 	return cmd
 }
 
 func (a *App) userList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the users", Args: console.NoArgs,
+		Use: "list", Short: "List users", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Users.ListUsers, &controlv1.ListUsersRequest{})
 			if err != nil {
@@ -281,13 +293,15 @@ func (a *App) userList() *cobra.Command {
 
 func (a *App) userDelete() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "delete NAME", Short: "Delete a user", Args: console.ExactArgs("NAME"),
+		Use: "delete NAME", Short: "Delete a user",
+		Example: "  pelorus user delete app",
+		Args:    console.ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser, &controlv1.DeleteUserRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "user %s deleted", args[0])
+			return a.PrintOutcome(res, "user %s deleted", args[0])
 		},
 	}
 	a.JSONFlag(cmd)

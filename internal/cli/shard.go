@@ -17,7 +17,7 @@ import (
 )
 
 func (a *App) shardCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "shard", Short: "Shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.shardCreate(), a.shardList(), a.shardShow(), a.shardSet(), a.shardDelete(), a.shardInit())
 	return cmd
 }
@@ -29,7 +29,7 @@ func (a *App) shardTable(list []*topov1.Shard) error {
 		if s.Serving != nil {
 			serving = strconv.FormatBool(s.GetServing())
 		}
-		rows = append(rows, []string{s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10), console.TimeCell(s.GetPrimarySince())})
+		rows = append(rows, []string{s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10), console.FormatTime(s.GetPrimarySince())})
 	}
 	return a.Table([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
 }
@@ -37,32 +37,34 @@ func (a *App) shardTable(list []*topov1.Shard) error {
 func (a *App) shardCreate() *cobra.Command {
 	var serving, ifNotExists bool
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE/SHARD", Short: "Create a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "create KEYSPACE/SHARD", Short: "Create a shard",
+		Example: "  pelorus shard create commerce/-40",
+		Args:    console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
-			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: console.Given(cmd, "serving", serving), IfNotExists: &ifNotExists}
+			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: console.FlagIfSet(cmd, "serving", serving), IfNotExists: &ifNotExists}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.CreateShard, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "shard %s created", args[0])
+			return a.PrintOutcome(res, "shard %s created", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&serving, "serving", true, "whether gateways send statements there (default: unless its range belongs to a serving shard)")
-	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "no error if it is there")
+	cmd.Flags().BoolVar(&serving, "serving", true, "route queries to this shard; if not given, it serves unless its key range overlaps a serving shard")
+	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "succeed if the shard already exists")
 	return cmd
 }
 
 func (a *App) shardList() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the shards", Args: console.NoArgs,
+		Use: "list", Short: "List shards", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ListShards, &controlv1.ListShardsRequest{Keyspace: console.Given(cmd, "keyspace", keyspace)})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ListShards, &controlv1.ListShardsRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -73,7 +75,7 @@ func (a *App) shardList() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "only of this keyspace")
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the shards of this keyspace")
 	return cmd
 }
 
@@ -98,7 +100,7 @@ func (a *App) shardShow() *cobra.Command {
 			fmt.Fprintln(a.Out)
 			var rows [][]string
 			for _, t := range res.GetTablets() {
-				rows = append(rows, []string{t.GetAlias(), console.TypeWord(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), t.GetServerVersion()})
+				rows = append(rows, []string{t.GetAlias(), console.FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), t.GetServerVersion()})
 			}
 			return a.Table([]string{"TABLET", "TYPE", "SERVER", "VERSION"}, rows)
 		},
@@ -110,33 +112,37 @@ func (a *App) shardShow() *cobra.Command {
 func (a *App) shardSet() *cobra.Command {
 	var serving, force bool
 	cmd := &cobra.Command{
-		Use: "set KEYSPACE/SHARD", Short: "Change a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "set KEYSPACE/SHARD", Short: "Change whether a shard is serving",
+		Example: "  pelorus shard set commerce/-80 --serving=true",
+		Args:    console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("serving") {
-				return console.Usagef("nothing to change: give --serving")
+				return console.Usagef("nothing to change: specify --serving")
 			}
 			req := &controlv1.UpdateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: &serving, Force: &force}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.UpdateShard, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "shard %s changed", args[0])
+			return a.PrintOutcome(res, "shard %s updated", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&serving, "serving", true, "whether gateways send statements there")
-	cmd.Flags().BoolVar(&force, "force", false, "although keyspace ids are left without a serving shard")
+	cmd.Flags().BoolVar(&serving, "serving", true, "route queries to this shard (use --serving=false to stop)")
+	cmd.Flags().BoolVar(&force, "force", false, "proceed even if a key range is left without a serving shard (its queries will fail) or a workflow is moving its rows")
 	return cmd
 }
 
 func (a *App) shardDelete() *cobra.Command {
 	var recursive, force bool
 	cmd := &cobra.Command{
-		Use: "delete KEYSPACE/SHARD", Short: "Delete a shard's records; servers and their data stay", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "delete KEYSPACE/SHARD", Short: "Delete a shard from the topology, keeping its servers and data",
+		Example: "  pelorus shard delete commerce/-80 --recursive",
+		Args:    console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
@@ -147,12 +153,12 @@ func (a *App) shardDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "shard %s deleted", args[0])
+			return a.PrintOutcome(res, "shard %s deleted", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&recursive, "recursive", false, "with its tablets")
-	cmd.Flags().BoolVar(&force, "force", false, "although it is serving")
+	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the shard's tablets")
+	cmd.Flags().BoolVar(&force, "force", false, "delete the shard even if it is serving (its queries will fail)")
 	return cmd
 }
 
@@ -160,27 +166,29 @@ func (a *App) shardInit() *cobra.Command {
 	var primary string
 	var dryRun, force bool
 	cmd := &cobra.Command{
-		Use: "init KEYSPACE/SHARD", Short: "Give a shard its first primary", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "init KEYSPACE/SHARD", Short: "Elect the first primary of a new shard",
+		Example: "  pelorus shard init commerce/-80 --primary zone1-101",
+		Args:    console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
-			req := &controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: console.Given(cmd, "primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTime())}
+			req := &controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: console.FlagIfSet(cmd, "primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout())}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.InitShard, req)
 			if err != nil {
-				return unanswered(err, args[0], dryRun)
+				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
 				return a.PrintProto(res)
 			}
-			return a.steps(dryRun, res.GetShard(), res.GetSteps())
+			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "primary", "", "alias of who is to reign (default: the replica with the lowest alias)")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "say the steps, do nothing")
-	cmd.Flags().BoolVar(&force, "force", false, "although the servers hold different transactions: the new primary's win")
+	cmd.Flags().StringVar(&primary, "primary", "", "alias of the tablet to promote (default: the replica with the lowest alias)")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
+	cmd.Flags().BoolVar(&force, "force", false, "proceed even if the servers have different GTID sets (transactions missing from the new primary will be lost)")
 	return cmd
 }
 
@@ -194,28 +202,37 @@ func (a *App) reparentPlanned() *cobra.Command {
 	var primary string
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use: "planned KEYSPACE/SHARD", Short: "Hand the reign of a healthy primary to another tablet", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "planned KEYSPACE/SHARD", Short: "Switch over from a healthy primary to a replica (open transactions may fail)",
+		Long: "Switch over from a healthy primary to a replica.\n\n" +
+			"The old primary stops accepting writes, and the replica is promoted once it has caught\n" +
+			"up, so no committed transaction is lost. Gateways buffer new statements meanwhile.\n" +
+			"Transactions that are open on the old primary can fail, and the application must retry\n" +
+			"them.\n\n" +
+			"If the primary is dead or unreachable, use `pelorus reparent emergency`.",
+		Example: "  pelorus reparent planned commerce/-80 --dry-run\n" +
+			"  pelorus reparent planned commerce/-80 --new-primary zone1-102",
+		Args: console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentPlannedRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: console.Given(cmd, "new-primary", primary), DryRun: &dryRun, Timeout: durationpb.New(a.operationTime()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: console.FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Timeout: durationpb.New(a.operationTimeout()),
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ReparentPlanned, req)
 			if err != nil {
-				return unanswered(err, args[0], dryRun)
+				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
 				return a.PrintProto(res)
 			}
-			return a.steps(dryRun, res.GetShard(), res.GetSteps())
+			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of who is to reign (default: the best replica)")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "say the steps, do nothing")
+	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of the tablet to promote (default: the best candidate among the replicas)")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
 	return cmd
 }
 
@@ -223,47 +240,54 @@ func (a *App) reparentEmergency() *cobra.Command {
 	var primary string
 	var dryRun, force bool
 	cmd := &cobra.Command{
-		Use: "emergency KEYSPACE/SHARD", Short: "Replace a primary that is dead or out of reach", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "emergency KEYSPACE/SHARD", Short: "Fail over from a dead or unreachable primary",
+		Long: "Fail over from a dead or unreachable primary.\n\n" +
+			"By default the most advanced replica is promoted. The orchestrator normally does this\n" +
+			"automatically; use this command when automatic recovery is disabled or blocked.\n\n" +
+			"Without semi-sync, or with --force, committed transactions can be lost. If the primary\n" +
+			"is healthy, use `pelorus reparent planned`.",
+		Example: "  pelorus reparent emergency commerce/-80 --dry-run\n" +
+			"  pelorus reparent emergency commerce/-80",
+		Args: console.ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentEmergencyRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: console.Given(cmd, "new-primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTime()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: console.FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ReparentEmergency, req)
 			if err != nil {
-				return unanswered(err, args[0], dryRun)
+				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
 				return a.PrintProto(res)
 			}
-			return a.steps(dryRun, res.GetShard(), res.GetSteps())
+			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of who is to reign (default: the most advanced replica)")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "say the steps, do nothing")
-	cmd.Flags().BoolVar(&force, "force", false, "although acknowledged transactions may be lost")
+	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of the tablet to promote (default: the most advanced replica)")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
+	cmd.Flags().BoolVar(&force, "force", false, "fail over even if acknowledged transactions may be lost")
 	return cmd
 }
 
-// operationTime is what an operation gets of the command's time: a little less, so that control says what was not done in time.
-func (a *App) operationTime() time.Duration { return a.Timeout - a.Timeout/10 }
+// operationTimeout returns the server-side timeout for an operation. It is slightly shorter than the command's timeout, so that the control node can still report which step timed out.
+func (a *App) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10 }
 
-// unanswered adds to the error of an operation whose answer did not come that it may go on without the command. One that control answered,
-// or that did not reach it, does not.
-func unanswered(err error, shard string, dryRun bool) error {
+// noteUnknownOutcome adds a note to err that the operation may still be running. It returns err unchanged if the control node responded or the request never reached it.
+func noteUnknownOutcome(err error, shard string, dryRun bool) error {
 	var dial *net.OpError
 	if dryRun || connect.IsWireError(err) || errors.As(err, &dial) && dial.Op == "dial" {
 		return err
 	}
-	return fmt.Errorf("%w; if it has begun it goes on without this command: see `pelorus recovery list %s`", err, shard)
+	return fmt.Errorf("%w; the operation may still be running: check `pelorus recovery list %s`", err, shard)
 }
 
-// steps prints what an operation did, or in a dry run would do.
-func (a *App) steps(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
+// printSteps prints the steps that an operation performed or, in a dry run, would perform.
+func (a *App) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
 	var rows [][]string
 	for _, s := range steps {
 		took, result := "", "ok"

@@ -22,20 +22,20 @@ import (
 )
 
 const (
-	// maxShownRows bounds a result that is held to be shown as a table or as JSON.
+	// maxShownRows limits a result set, which is buffered in memory before it is printed.
 	maxShownRows = 100_000
-	// maxStatement bounds one statement read from the standard input.
-	maxStatement = 64 << 20
+	// maxStatementBytes limits the size of a statement read from standard input.
+	maxStatementBytes = 64 << 20
 )
 
-// gatewayFlags say how to reach a gateway.
+// gatewayFlags holds the flags for connecting to a gateway.
 type gatewayFlags struct{ addr, user, passwordFile, keyspace string }
 
 func (g *gatewayFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&g.addr, "gateway", console.EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"), "HOST:PORT of a gateway (env PELORUS_GATEWAY)")
-	cmd.Flags().StringVar(&g.user, "user", "root", "user")
-	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file with the password")
-	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "keyspace to use; KEYSPACE:SHARD for one shard")
+	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
+	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
+	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
 }
 
 func (a *App) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
@@ -58,8 +58,10 @@ func (a *App) sqlCommand() *cobra.Command {
 	var g gatewayFlags
 	var text string
 	cmd := &cobra.Command{
-		Use: "sql", Short: "Run statements through a gateway", GroupID: groupSQL, Args: console.NoArgs,
-		Long: "Run statements through a gateway: those of -e, or those of the standard input, each ended by a semicolon at the end of a line.",
+		Use: "sql", Short: "Run SQL statements through a gateway",
+		Example: "  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
+		GroupID: groupSQL, Args: console.NoArgs,
+		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from standard input. On standard\ninput, a semicolon at the end of a line sends the statement.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -69,19 +71,21 @@ func (a *App) sqlCommand() *cobra.Command {
 			if text != "" {
 				return a.query(cmd.Context(), conn, text)
 			}
-			return a.session(cmd.Context(), conn)
+			return a.runSession(cmd.Context(), conn)
 		},
 	}
 	a.JSONFlag(cmd)
 	g.add(cmd)
-	cmd.Flags().StringVarP(&text, "execute", "e", "", "the statements")
+	cmd.Flags().StringVarP(&text, "execute", "e", "", "run these statements and exit")
 	return cmd
 }
 
 func (a *App) explainCommand() *cobra.Command {
 	var g gatewayFlags
 	cmd := &cobra.Command{
-		Use: "explain SQL", Short: "Say how the gateway would run a statement", GroupID: groupSQL, Args: console.ExactArgs("SQL"),
+		Use: "explain SQL", Short: "Show the gateway's query plan for a statement",
+		Example: "  pelorus explain --keyspace commerce 'SELECT * FROM customer WHERE id = 42'",
+		GroupID: groupSQL, Args: console.ExactArgs("SQL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -110,9 +114,9 @@ func (a *App) explainCommand() *cobra.Command {
 	return cmd
 }
 
-// session runs the statements of the standard input one after the other. On a terminal an error ends only its statement.
-func (a *App) session(ctx context.Context, conn *client.Conn) error {
-	terminal := isTerminal(a.In)
+// runSession runs the statements on standard input in order. In an interactive session, it continues after a statement fails.
+func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
+	terminal := isInteractive(a.In)
 	in := bufio.NewReaderSize(a.In, 64<<10)
 	var statement strings.Builder
 	for {
@@ -121,8 +125,8 @@ func (a *App) session(ctx context.Context, conn *client.Conn) error {
 		}
 		line, err := in.ReadString('\n')
 		statement.WriteString(line)
-		if statement.Len() > maxStatement {
-			return console.Usagef("a statement of more than %d bytes", maxStatement)
+		if statement.Len() > maxStatementBytes {
+			return console.Usagef("statement exceeds %d bytes", maxStatementBytes)
 		}
 		last := errors.Is(err, io.EOF)
 		if err != nil && !last {
@@ -136,7 +140,7 @@ func (a *App) session(ctx context.Context, conn *client.Conn) error {
 					if !terminal || conn.Broken() {
 						return err
 					}
-					fmt.Fprintln(a.Err, console.Message(err))
+					fmt.Fprintln(a.Err, console.FormatError(err))
 				}
 			}
 		}
@@ -146,7 +150,7 @@ func (a *App) session(ctx context.Context, conn *client.Conn) error {
 	}
 }
 
-func isTerminal(r io.Reader) bool {
+func isInteractive(r io.Reader) bool {
 	f, ok := r.(*os.File)
 	if !ok {
 		return false
@@ -155,8 +159,8 @@ func isTerminal(r io.Reader) bool {
 	return err == nil && st.Mode()&os.ModeCharDevice != 0
 }
 
-// result is one result set or the outcome of a statement without one, in the form of --json.
-type result struct {
+// sqlResult is the --json form of a result set or an OK packet.
+type sqlResult struct {
 	Columns      []string `json:"columns,omitempty"`
 	Rows         [][]any  `json:"rows,omitempty"`
 	AffectedRows *uint64  `json:"affected_rows,omitempty"`
@@ -164,11 +168,11 @@ type result struct {
 	Warnings     uint16   `json:"warnings,omitempty"`
 }
 
-// query sends text as it is and prints every result that comes back.
+// query sends each statement in text unchanged and prints all results.
 func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
-	var results []result
+	var results []sqlResult
 	for rest := []byte(text); len(rest) > 0; {
-		// What the splitter does not understand it gives back whole: the gateway's error says more.
+		// On a syntax error, Split returns the remaining text whole. Send it anyway, because the gateway's error is more useful.
 		span, next, _ := parse.Split(rest, parse.Mode{})
 		statement := rest[span.Start:span.End]
 		rest = rest[next:]
@@ -179,7 +183,7 @@ func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
 		if err != nil {
 			return err
 		}
-		err = a.results(rows, &results)
+		err = a.printResults(rows, &results)
 		if closeErr := rows.Close(); err == nil {
 			err = closeErr
 		}
@@ -193,9 +197,9 @@ func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
 	return nil
 }
 
-func (a *App) results(rows *client.Rows, all *[]result) error {
+func (a *App) printResults(rows *client.Rows, all *[]sqlResult) error {
 	for {
-		r, err := collect(rows)
+		r, err := readResult(rows)
 		if err != nil {
 			return err
 		}
@@ -210,19 +214,19 @@ func (a *App) results(rows *client.Rows, all *[]result) error {
 	}
 }
 
-func collect(rows *client.Rows) (result, error) {
-	var r result
+func readResult(rows *client.Rows) (sqlResult, error) {
+	var r sqlResult
 	for _, c := range rows.Columns() {
 		r.Columns = append(r.Columns, c.Name)
 	}
 	for rows.Next() {
 		if len(r.Rows) >= maxShownRows {
-			return r, fmt.Errorf("more than %d rows: add a LIMIT, or use a MySQL client", maxShownRows)
+			return r, fmt.Errorf("result exceeds %d rows: add a LIMIT or use a MySQL client", maxShownRows)
 		}
 		row := make([]any, len(r.Columns))
 		for i, v := range rows.Values() {
 			if v != nil {
-				row[i] = text(v, rows.Columns()[i])
+				row[i] = formatValue(v, rows.Columns()[i])
 			}
 		}
 		r.Rows = append(r.Rows, row)
@@ -238,25 +242,25 @@ func collect(rows *client.Rows) (result, error) {
 	return r, nil
 }
 
-// binaryCharset is the collation id of bytes that are no text.
+// binaryCharset is the ID of the binary collation.
 const binaryCharset = 63
 
-// text shows a value: as it is, or in base 64 when it is bytes that are no text.
-func text(v []byte, c wire.Column) string {
+// formatValue formats a value for display. Binary data that is not valid UTF-8 is base64-encoded.
+func formatValue(v []byte, c wire.Column) string {
 	if c.Charset == binaryCharset && !utf8.Valid(v) {
 		return "base64:" + base64.StdEncoding.EncodeToString(v)
 	}
 	return string(v)
 }
 
-func (a *App) printResult(r result) error {
+func (a *App) printResult(r sqlResult) error {
 	if len(r.Columns) == 0 {
-		line := console.Counted(int(*r.AffectedRows), "row") + " affected"
+		line := console.Pluralize(int(*r.AffectedRows), "row") + " affected"
 		if r.LastInsertID != 0 {
 			line += fmt.Sprintf(", last insert id %d", r.LastInsertID)
 		}
 		if r.Warnings != 0 {
-			line += ", " + console.Counted(int(r.Warnings), "warning")
+			line += ", " + console.Pluralize(int(r.Warnings), "warning")
 		}
 		_, err := fmt.Fprintln(a.Out, line)
 		return err
@@ -274,17 +278,23 @@ func (a *App) printResult(r result) error {
 	if err := a.Table(r.Columns, rows); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", console.Counted(len(rows), "row"))
+	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", console.Pluralize(len(rows), "row"))
 	return err
 }
 
 func (a *App) vindexCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vindex", Short: "Vindexes, without a cluster", GroupID: groupSQL, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: console.HelpOnly}
 	var file string
 	mapping := &cobra.Command{
-		Use: "map", Short: "Map values to keyspace ids", Args: console.NoArgs,
-		Long: `Map values to keyspace ids: JSON lines {"type", "params", "values": [{"type", "hex"}]} in, the same lines with
-"keyspace_id" or "key_range" out; "(none)" where no shard can hold the values, "(empty)" for the empty keyspace id.`,
+		Use: "map", Short: "Map column values to keyspace IDs", Args: console.NoArgs,
+		Long: `Map column values to keyspace IDs. No cluster is needed.
+
+The input has one JSON object per line:
+
+  {"type": "hash", "params": {}, "values": [{"type": "INT64", "hex": "31"}]}
+
+Each line is printed back with "keyspace_id" or "key_range" added. "(none)" means
+that no shard can hold the values, and "(empty)" is the empty keyspace ID.`,
 		RunE: func(_ *cobra.Command, _ []string) error {
 			in, base := a.In, "."
 			if file != "" && file != "-" {
@@ -296,19 +306,19 @@ func (a *App) vindexCommand() *cobra.Command {
 				in, base = f, filepath.Dir(file)
 			}
 			out := bufio.NewWriter(a.Out)
-			if err := vindex.MapJSONLines(in, out, vindex.Options{ReadFile: reader(base)}); err != nil {
+			if err := vindex.MapJSONLines(in, out, vindex.Options{ReadFile: vindexFileReader(base)}); err != nil {
 				return err
 			}
 			return out.Flush()
 		},
 	}
-	mapping.Flags().StringVar(&file, "file", "", "file with the lines (default: the standard input)")
+	mapping.Flags().StringVar(&file, "file", "", "input file of JSON lines (default: standard input)")
 	cmd.AddCommand(mapping)
 	return cmd
 }
 
-// reader reads the files that vindex parameters name: relative to base, or else to the working directory.
-func reader(base string) func(string) ([]byte, error) {
+// vindexFileReader returns a function that reads the files named in vindex parameters. A relative path is tried in base first, then in the working directory.
+func vindexFileReader(base string) func(string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
 		paths := []string{name}
 		if !filepath.IsAbs(name) {

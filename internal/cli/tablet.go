@@ -18,16 +18,16 @@ import (
 
 func (a *App) tabletCommand() *cobra.Command {
 	cmd := a.tabletRole()
-	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(), a.tabletDelete(), a.tabletClone(), a.tabletExtra())
+	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(), a.tabletDelete(), a.tabletClone(), a.tabletErrant())
 	return cmd
 }
 
 func (a *App) tabletList() *cobra.Command {
 	var keyspace, shard, cell string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the tablets with what their agents report", Args: console.NoArgs,
+		Use: "list", Short: "List tablets with their health and replication lag", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req := &controlv1.ListTabletsRequest{Keyspace: console.Given(cmd, "keyspace", keyspace), Shard: console.Given(cmd, "shard", shard), Cell: console.Given(cmd, "cell", cell)}
+			req := &controlv1.ListTabletsRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace), Shard: console.FlagIfSet(cmd, "shard", shard), Cell: console.FlagIfSet(cmd, "cell", cell)}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListTablets, req)
 			if err != nil {
 				return err
@@ -39,9 +39,9 @@ func (a *App) tabletList() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "only of this keyspace")
-	cmd.Flags().StringVar(&shard, "shard", "", "only of this shard")
-	cmd.Flags().StringVar(&cell, "cell", "", "only of this cell")
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the tablets of this keyspace")
+	cmd.Flags().StringVar(&shard, "shard", "", "list only the tablets of this shard (requires --keyspace)")
+	cmd.Flags().StringVar(&cell, "cell", "", "list only the tablets in this cell")
 	return cmd
 }
 
@@ -50,15 +50,15 @@ func (a *App) tabletTable(list []*controlv1.TabletStatus) error {
 	for _, t := range list {
 		rec := t.GetTablet()
 		rows = append(rows, []string{
-			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), console.TypeWord(rec.GetType()), fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
-			console.EnumWord(t.GetHealth().String(), "HEALTH_"), lagCell(t), strings.Join(tabletRemarks(t), "; "),
+			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), console.FormatTabletType(rec.GetType()), fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
+			console.FormatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
 		})
 	}
 	return a.Table([]string{"TABLET", "SHARD", "TYPE", "SERVER", "HEALTH", "LAG", "REMARKS"}, rows)
 }
 
-// lagCell says how far a replica is behind; an unknown lag is unknown and not zero.
-func lagCell(t *controlv1.TabletStatus) string {
+// formatLag formats a replica's lag. An unknown lag is shown as "unknown", never as zero.
+func formatLag(t *controlv1.TabletStatus) string {
 	lag := t.GetStatus().GetLag()
 	switch {
 	case t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_PRIMARY:
@@ -83,7 +83,7 @@ func tabletRemarks(t *controlv1.TabletStatus) []string {
 
 func (a *App) tabletShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show ALIAS", Short: "Show a tablet's record and its last report", Args: console.ExactArgs("ALIAS"),
+		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
 			if err != nil {
@@ -101,7 +101,7 @@ func (a *App) tabletShow() *cobra.Command {
 
 func (a *App) tabletStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status ALIAS", Short: "Ask the agent itself for its full status; what is unknown is absent", Args: console.ExactArgs("ALIAS"),
+		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)", Args: console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: &args[0]})
 			if err != nil {
@@ -116,20 +116,22 @@ func (a *App) tabletStatus() *cobra.Command {
 
 func (a *App) tabletSetType() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set-type ALIAS TYPE", Short: "Change a tablet's type: replica, rdonly, spare, drained", Args: console.ExactArgs("ALIAS", "TYPE"),
+		Use: "set-type ALIAS TYPE", Short: "Change a tablet's type to replica, rdonly, spare or drained",
+		Example: "  pelorus tablet set-type zone1-103 rdonly",
+		Args:    console.ExactArgs("ALIAS", "TYPE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, ok := topov1.TabletType_value["TABLET_TYPE_"+strings.ToUpper(args[1])]
 			if !ok || v == 0 {
-				return console.Usagef("there is no tablet type %q: choose replica, rdonly, spare or drained", args[1])
+				return console.Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
 			}
 			if topov1.TabletType(v) == topov1.TabletType_TABLET_TYPE_PRIMARY {
-				return console.Usagef("a tablet becomes primary by `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`", args[0])
+				return console.Usagef("cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`", args[0])
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType, &controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "%s is %s", args[0], args[1])
+			return a.PrintOutcome(res, "tablet %s is now %s", args[0], args[1])
 		},
 	}
 	a.JSONFlag(cmd)
@@ -139,70 +141,76 @@ func (a *App) tabletSetType() *cobra.Command {
 func (a *App) tabletStart() *cobra.Command {
 	var lose bool
 	cmd := &cobra.Command{
-		Use: "start ALIAS", Short: "Start a tablet's server", Args: console.ExactArgs("ALIAS"),
+		Use: "start ALIAS", Short: "Start a tablet's MySQL server",
+		Example: "  pelorus tablet start zone1-103",
+		Args:    console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], LoseReceived: &lose})
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "the server of %s runs", args[0])
+			return a.PrintOutcome(res, "server of tablet %s is running", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&lose, "lose-received", false, "let it reign although a restart has lost what it had received and not applied")
+	cmd.Flags().BoolVar(&lose, "lose-received", false, "allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged writes may be lost)")
 	return cmd
 }
 
-// endTime is for how long the answer about a server's end is waited for: its agent gives it five minutes, after what it is just doing.
-const endTime = 7 * time.Minute
+// tabletStopTimeout is the default timeout of `tablet stop`. The agent first finishes its current operation and then gives the server five minutes to shut down.
+const tabletStopTimeout = 7 * time.Minute
 
 func (a *App) tabletStop() *cobra.Command {
 	var fast, force bool
 	cmd := &cobra.Command{
-		Use: "stop ALIAS", Short: "End a tablet's server; the agent goes on", Args: console.ExactArgs("ALIAS"),
+		Use: "stop ALIAS", Short: "Stop a tablet's MySQL server, leaving its agent running",
+		Example: "  pelorus tablet stop zone1-103",
+		Args:    console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("timeout") {
-				a.Timeout = endTime
+				a.Timeout = tabletStopTimeout
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet, &controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
 			if err != nil {
 				return err
 			}
 			if res.GetKilled() {
-				return a.Done(res, "the server of %s did not end in time and was killed: it recovers at its next start, which may take minutes", args[0])
+				return a.PrintOutcome(res, "server of tablet %s did not shut down in time and was killed; crash recovery at the next start may take minutes", args[0])
 			}
-			return a.Done(res, "the server of %s has ended", args[0])
+			return a.PrintOutcome(res, "server of tablet %s stopped", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&fast, "fast", false, "kill the server if it has not ended after 10s, instead of 5m, or 30s for a primary")
-	cmd.Flags().BoolVar(&force, "force", false, "although it is its shard's primary")
+	cmd.Flags().BoolVar(&fast, "fast", false, "kill the server if it has not shut down after 10s (normally 5m, or 30s for a primary)")
+	cmd.Flags().BoolVar(&force, "force", false, "stop the server even if it is the primary (interrupts writes to the shard)")
 	return cmd
 }
 
 func (a *App) tabletDelete() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "delete ALIAS", Short: "Delete a tablet's record; the server and its data stay", Args: console.ExactArgs("ALIAS"),
+		Use: "delete ALIAS", Short: "Delete a tablet from the topology, keeping its server and data",
+		Example: "  pelorus tablet delete zone1-103",
+		Args:    console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "tablet %s deleted", args[0])
+			return a.PrintOutcome(res, "tablet %s deleted", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "although it is its shard's primary, or may have commits that no other has")
+	cmd.Flags().BoolVar(&force, "force", false, "delete the tablet even if it is the primary or may hold the only copy of some commits (they may be lost)")
 	return cmd
 }
 
 func (a *App) statusCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "status", Short: "The cluster at this moment", GroupID: console.GroupCluster, Args: console.NoArgs,
+		Use: "status", Short: "Show the health of all shards and tablets", GroupID: console.GroupCluster, Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: console.Given(cmd, "keyspace", keyspace)})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -215,7 +223,7 @@ func (a *App) statusCommand() *cobra.Command {
 				for _, s := range k.GetShards() {
 					rec := s.GetShard()
 					shards = append(shards, []string{
-						k.GetName() + "/" + s.GetName(), console.EnumWord(s.GetHealth().String(), "HEALTH_"), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
+						k.GetName() + "/" + s.GetName(), console.FormatEnum(s.GetHealth().String(), "HEALTH_"), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
 					})
 					tablets = append(tablets, s.GetTablets()...)
 				}
@@ -231,68 +239,68 @@ func (a *App) statusCommand() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "only this keyspace")
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "show only this keyspace")
 	return cmd
 }
 
-// errUnwell makes `doctor` exit with 1 when it found something serious.
-var errUnwell = errors.New("not everything is well")
+// errUnhealthy makes `doctor` exit with code 1 when a finding has error severity.
+var errUnhealthy = errors.New("doctor found errors")
 
 func (a *App) doctorCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "What is wrong, or soon will be, and what to do about it", GroupID: console.GroupCluster, Args: console.NoArgs,
-		Long: "What is wrong, or soon will be, and what to do about it. The exit code is 1 when a finding is an error.",
+		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: console.GroupCluster, Args: console.NoArgs,
+		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the severity \"error\".",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor, &controlv1.RunDoctorRequest{Keyspace: console.Given(cmd, "keyspace", keyspace)})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor, &controlv1.RunDoctorRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
 				err = a.PrintProto(res)
 			} else {
-				err = a.findings(res)
+				err = a.printDoctorReport(res)
 			}
 			for _, f := range res.GetFindings() {
 				if err == nil && f.GetSeverity() == controlv1.Severity_SEVERITY_ERROR {
-					err = errUnwell
+					err = errUnhealthy
 				}
 			}
 			return err
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "only this keyspace")
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "check only this keyspace")
 	return cmd
 }
 
-func (a *App) findings(res *controlv1.RunDoctorResponse) error {
-	for _, of := range alike(res.GetFindings()) {
-		f := of[0]
+func (a *App) printDoctorReport(res *controlv1.RunDoctorResponse) error {
+	for _, group := range groupFindings(res.GetFindings()) {
+		f := group[0]
 		var scopes []string
-		for _, each := range of {
+		for _, each := range group {
 			scopes = append(scopes, each.GetScope())
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", console.EnumWord(f.GetSeverity().String(), "SEVERITY_"), someOf(scopes), f.GetMessage())
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", console.FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes), f.GetMessage())
 		if f.GetCure() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
 		}
 	}
-	a.upgrade(res.GetUpgrade())
-	_, err := fmt.Fprintf(a.Out, "looked at %s and %s: %s\n", console.Counted(int(res.GetShardsChecked()), "shard"), console.Counted(int(res.GetTabletsChecked()), "tablet"), console.Counted(len(res.GetFindings()), "finding"))
+	a.printUpgradePlan(res.GetUpgrade())
+	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", console.Pluralize(int(res.GetShardsChecked()), "shard"), console.Pluralize(int(res.GetTabletsChecked()), "tablet"), console.Pluralize(len(res.GetFindings()), "finding"))
 	return err
 }
 
-// alike puts findings together that differ in nothing but what they are about, each where the first of them stands.
-func alike(list []*controlv1.Finding) [][]*controlv1.Finding {
-	type words struct {
-		severity            controlv1.Severity
-		code, message, cure string
+// groupFindings groups findings that differ only in scope. Groups are ordered by first occurrence.
+func groupFindings(list []*controlv1.Finding) [][]*controlv1.Finding {
+	type groupKey struct {
+		severity              controlv1.Severity
+		code, message, action string
 	}
 	var out [][]*controlv1.Finding
-	at := map[words]int{}
+	at := map[groupKey]int{}
 	for _, f := range list {
-		key := words{f.GetSeverity(), f.GetCode(), f.GetMessage(), f.GetCure()}
+		key := groupKey{f.GetSeverity(), f.GetCode(), f.GetMessage(), f.GetCure()}
 		if i, ok := at[key]; ok {
 			out[i] = append(out[i], f)
 			continue
@@ -303,19 +311,19 @@ func alike(list []*controlv1.Finding) [][]*controlv1.Finding {
 	return out
 }
 
-// someOf is a list of names, of many the first.
-func someOf(names []string) string {
-	const most = 8
-	if len(names) <= most+1 {
+// abbreviateList joins names with commas and truncates a long list.
+func abbreviateList(names []string) string {
+	const maxNames = 8
+	if len(names) <= maxNames+1 {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 }
 
-// upgrade prints which releases there are, what may be upgraded next, and what does not work fully meanwhile.
-func (a *App) upgrade(u *controlv1.Upgrade) {
+// printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are limited until the upgrade is complete.
+func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 	if u == nil {
-		fmt.Fprintln(a.Out, "unknown  what may be upgraded next: the control node that was asked is of an older release, and does not say")
+		fmt.Fprintln(a.Out, "unknown  next upgrade step: this control node runs an older release that does not report it")
 		return
 	}
 	releases := map[string]map[string]int{}
@@ -333,7 +341,7 @@ func (a *App) upgrade(u *controlv1.Upgrade) {
 			if kind == "control" {
 				word = "control node"
 			}
-			parts = append(parts, console.Counted(releases[release][kind], word))
+			parts = append(parts, console.Pluralize(releases[release][kind], word))
 		}
 		fmt.Fprintf(a.Out, "release  %s: %s\n", release, strings.Join(parts, ", "))
 	}
@@ -347,23 +355,23 @@ func (a *App) upgrade(u *controlv1.Upgrade) {
 		}
 		fmt.Fprintf(a.Out, "%-8s %s: %s\n", when, strings.Join(step.GetNames(), ", "), step.GetAdvice())
 	}
-	a.blind(u.GetBlind())
+	a.printLimitedAnalyses(u.GetBlind())
 }
 
-// blind prints the analyses that work in part only, those together that lack the same.
-func (a *App) blind(list []*controlv1.BlindAnalysis) {
+// printLimitedAnalyses prints the analyses that lack input, grouped by the missing facts and the tablets that omit them.
+func (a *App) printLimitedAnalyses(list []*controlv1.BlindAnalysis) {
 	var order []*controlv1.BlindAnalysis
 	codes := map[string][]string{}
-	lacks := func(b *controlv1.BlindAnalysis) string {
+	missingKey := func(b *controlv1.BlindAnalysis) string {
 		return strings.Join(b.GetTablets(), " ") + "," + strings.Join(b.GetFacts(), " ")
 	}
 	for _, b := range list {
-		if codes[lacks(b)] == nil {
+		if codes[missingKey(b)] == nil {
 			order = append(order, b)
 		}
-		codes[lacks(b)] = append(codes[lacks(b)], b.GetCode())
+		codes[missingKey(b)] = append(codes[missingKey(b)], b.GetCode())
 	}
 	for _, b := range order {
-		fmt.Fprintf(a.Out, "blind    %s: %s do not report %s\n", strings.Join(codes[lacks(b)], ", "), someOf(b.GetTablets()), strings.Join(b.GetFacts(), ", "))
+		fmt.Fprintf(a.Out, "limited  %s: %s do not report %s\n", strings.Join(codes[missingKey(b)], ", "), abbreviateList(b.GetTablets()), strings.Join(b.GetFacts(), ", "))
 	}
 }

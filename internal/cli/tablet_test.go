@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Of a hundred tablets with the same to say the doctor says it once, in the place of the first, and still counts them all.
-func TestFindingsThatAreAlike(t *testing.T) {
+// A finding shared by a hundred tablets is printed once, at its first position, but counted a hundred times.
+func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 	finding := func(scope, message string) *controlv1.Finding {
 		return &controlv1.Finding{
 			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: proto.String("version_skew"), Scope: &scope, Message: &message, Cure: proto.String("upgrade it"),
@@ -35,12 +35,12 @@ func TestFindingsThatAreAlike(t *testing.T) {
 	want := strings.Join([]string{
 		"info     " + some + ": the agent is old", "         upgrade it",
 		"info     zone2-7: the agent is older", "         upgrade it",
-		"blind    disk_low, clock_skew: " + some + " do not report taken_at",
-		"looked at 0 shards and 0 tablets: 101 findings", "",
+		"limited  disk_low, clock_skew: " + some + " do not report taken_at",
+		"checked 0 shards and 0 tablets: 101 findings", "",
 	}, "\n")
 	var out bytes.Buffer
 	a := &App{Console: &console.Console{Out: &out}}
-	if err := a.findings(res); err != nil || out.String() != want {
+	if err := a.printDoctorReport(res); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)
 	}
 }

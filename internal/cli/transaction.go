@@ -14,12 +14,12 @@ import (
 )
 
 func (a *App) transactionCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "transaction", Short: "Transactions across shards that are not finished", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.transactionList(), a.transactionShow(), a.transactionRetry(), a.transactionDiscard())
 	return cmd
 }
 
-// transactions asks for a shard's transactions, or for one.
+// transactions fetches a shard's unresolved transactions, or only txnID if it is set. With --json it prints the response instead of returning it.
 func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*tabletv1.Transaction, error) {
 	keyspace, shard, err := console.SplitShard(path)
 	if err != nil {
@@ -37,10 +37,8 @@ func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*t
 
 func (a *App) transactionList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list KEYSPACE/SHARD", Short: "List what transactions across shards have left unfinished on a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
-		Long: "List what transactions across shards have left unfinished on a shard.\n\n" +
-			"open: a gateway commits it just now. working: recovery is at it, or waits for the coordinator's shard. retrying: recovery\n" +
-			"tries again by itself. failing: it is committed on other shards and can't be repeated here; repair what the error names.",
+		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Long: "List the unresolved cross-shard transactions on a shard.\n\nStates:\n  open      A gateway is committing the transaction.\n  working   Recovery is in progress or is waiting for the coordinator shard.\n  retrying  Recovery failed and will be retried automatically.\n  failing   The transaction committed on other shards but cannot be replayed on\n            this one. Fix the cause shown in the ERROR column.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], nil)
 			if err != nil || a.JSON {
@@ -60,13 +58,13 @@ func (a *App) transactionList() *cobra.Command {
 func transactionRow(t *tabletv1.Transaction) []string {
 	return []string{
 		t.GetTxnId(), t.GetCoordinator(), t.GetAge().AsDuration().Round(100 * time.Millisecond).String(),
-		console.EnumWord(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10), t.GetError(),
+		console.FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10), t.GetError(),
 	}
 }
 
 func (a *App) transactionShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show what a transaction still has to do on a shard", Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard", Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], &args[1])
 			if err != nil || a.JSON {
@@ -74,7 +72,7 @@ func (a *App) transactionShow() *cobra.Command {
 			}
 			for _, t := range list {
 				row := transactionRow(t)
-				fmt.Fprintf(a.Out, "transaction %s of %s, decided by %s, %s old, %s after %s attempts\n", row[0], args[0], row[1], row[2], row[3], row[4])
+				fmt.Fprintf(a.Out, "transaction %s on %s, coordinator %s, age %s, %s after %s attempts\n", row[0], args[0], row[1], row[2], row[3], row[4])
 				if t.GetError() != "" {
 					fmt.Fprintf(a.Out, "error: %s\n", t.GetError())
 				}
@@ -91,7 +89,9 @@ func (a *App) transactionShow() *cobra.Command {
 
 func (a *App) transactionRetry() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Let recovery try a transaction again now", Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Retry the recovery of a transaction immediately",
+		Example: "  pelorus transaction retry commerce/-80 $TXN_ID",
+		Args:    console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
@@ -102,7 +102,7 @@ func (a *App) transactionRetry() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "transaction %s is tried again; see `pelorus transaction list %s`", args[1], args[0])
+			return a.PrintOutcome(res, "retrying transaction %s; see `pelorus transaction list %s`", args[1], args[0])
 		},
 	}
 	a.JSONFlag(cmd)
@@ -111,10 +111,11 @@ func (a *App) transactionRetry() *cobra.Command {
 
 func (a *App) transactionDiscard() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "discard KEYSPACE/SHARD TRANSACTION", Short: "Give a transaction's work on a shard up", Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
-		Long: "Give a transaction's work on a shard up.\n\n" +
-			"It may be committed on other shards: what this shard's part was is lost then, but for the statements in the agent's log\n" +
-			"(txn_discarded_statement). Look at it with `pelorus transaction show` first.",
+		Use: "discard KEYSPACE/SHARD TRANSACTION", Short: "Discard a transaction's changes on one shard (may lose data)",
+		Example: "  pelorus transaction show commerce/-80 $TXN_ID\n" +
+			"  pelorus transaction discard commerce/-80 $TXN_ID",
+		Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on other shards. In that case it\nstays partially applied and this shard's changes are lost. Their statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the transaction with `pelorus transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := console.SplitShard(args[0])
 			if err != nil {
@@ -125,7 +126,7 @@ func (a *App) transactionDiscard() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "transaction %s is discarded on %s; its statements are in the log of the primary's agent", args[1], args[0])
+			return a.PrintOutcome(res, "transaction %s discarded on %s; its statements are in the log of the primary's agent", args[1], args[0])
 		},
 	}
 	a.JSONFlag(cmd)

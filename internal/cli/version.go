@@ -12,7 +12,7 @@ import (
 func (a *App) versionCommand() *cobra.Command {
 	var cluster bool
 	cmd := &cobra.Command{
-		Use: "version", Short: "The release of this binary, or of every part of the cluster", Args: console.NoArgs,
+		Use: "version", Short: "Print the version of this binary or of the cluster's components", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cluster {
 				return a.clusterVersion(cmd)
@@ -25,7 +25,7 @@ func (a *App) versionCommand() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&cluster, "cluster", false, "ask control for the versions of all agents and servers")
+	cmd.Flags().BoolVar(&cluster, "cluster", false, "show the versions of the control node and of all agents and MySQL servers")
 	return cmd
 }
 
@@ -41,5 +41,5 @@ func (a *App) clusterVersion(cmd *cobra.Command) error {
 	for _, c := range res.GetComponents() {
 		rows = append(rows, []string{c.GetTablet(), c.GetAgentVersion(), c.GetFlavor(), c.GetServerVersion()})
 	}
-	return a.Table([]string{"PART", "PELORUS", "FLAVOR", "SERVER"}, rows)
+	return a.Table([]string{"COMPONENT", "PELORUS", "FLAVOR", "SERVER"}, rows)
 }

@@ -20,13 +20,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// quorum is a store that answers nothing once it is lost, like etcd.
-type quorum struct {
+// quorumStore blocks all reads once lost is set, like etcd without a quorum.
+type quorumStore struct {
 	topo.Store
 	lost atomic.Bool
 }
 
-func (q *quorum) Get(ctx context.Context, key string) (topo.KV, error) {
+func (q *quorumStore) Get(ctx context.Context, key string) (topo.KV, error) {
 	if q.lost.Load() {
 		<-ctx.Done()
 		return topo.KV{}, ctx.Err()
@@ -34,7 +34,7 @@ func (q *quorum) Get(ctx context.Context, key string) (topo.KV, error) {
 	return q.Store.Get(ctx, key)
 }
 
-func (q *quorum) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
+func (q *quorumStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
 	if q.lost.Load() {
 		<-ctx.Done()
 		return nil, 0, ctx.Err()
@@ -42,10 +42,10 @@ func (q *quorum) List(ctx context.Context, prefix string) ([]topo.KV, int64, err
 	return q.Store.List(ctx, prefix)
 }
 
-// TestWithoutQuorum asks what people ask when something is wrong: they must hear soon that it is the topology.
+// TestWithoutQuorum checks that the calls operators use during an outage return promptly and name the topology as the cause.
 func TestWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &quorum{Store: mem.New()}
+		store := &quorumStore{Store: mem.New()}
 		defer store.Close()
 		log := slog.New(slog.DiscardHandler)
 		tp := topo.New(store).WithLogger(log)
@@ -54,12 +54,12 @@ func TestWithoutQuorum(t *testing.T) {
 		}
 		dialer := fleet.NewDialer()
 		defer dialer.Close()
-		watch := fleet.New(tp, dialer, log)
+		watch := fleet.NewFleet(tp, dialer, log)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); watch.Run(ctx) }()
 		defer func() { cancel(); <-done }()
-		runner, err := run.New(run.Config{Topo: tp, Owner: "test", Kinds: []run.Kind{slow{}}, Log: log})
+		runner, err := run.New(run.Config{Topo: tp, Owner: "test", Kinds: []run.Kind{blockingKind{}}, Log: log})
 		if err != nil {
 			t.Fatal(err)
 		}

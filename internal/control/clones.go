@@ -27,15 +27,15 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 	if shard.GetTerm() == 0 {
 		return nil, refused(fmt.Sprintf("%s/%s has no primary yet", rec.GetKeyspace(), rec.GetShard()))
 	}
-	seen, err := survey.Surveyor{Topo: s.Topo, Agents: s.Agents}.Look(ctx, rec.GetKeyspace(), rec.GetShard())
+	seen, err := survey.Refresher{Topo: s.Topo, Agents: s.Agents}.Refresh(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	// Who asks hears at once what the workflow would find; it looks again.
-	if _, err := recovery.Donor(seen.Shard, m.GetAlias(), m.GetDonor()); err != nil {
+	// Check for a donor now so that the caller gets the error immediately. The workflow repeats the check.
+	if _, err := recovery.ChooseDonor(seen.Shard, m.GetAlias(), m.GetDonor()); err != nil {
 		return nil, err
 	}
-	title := "copy of " + m.GetAlias()
+	title := "clone " + m.GetAlias()
 	if m.GetDonor() != "" {
 		title += " from " + m.GetDonor()
 	}
@@ -44,7 +44,7 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 		Spec: &orchv1.RecoverySpec{
 			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor, Force: m.Force,
 		},
-		Claims: ledger.Claims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
+		Claims: ledger.RecoveryClaims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
 	})
 	if err != nil {
 		return nil, err

@@ -19,10 +19,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// clusterService answers ClusterService; its routing rules are in vschema.go, its doctor in doctor.go.
+// clusterService implements ClusterService. See vschema.go for routing rules and doctor.go for RunDoctor.
 type clusterService struct{ *Server }
 
-// GetStatus implements the API. It answers from what the node watches, so it works while the topology is away.
+// GetStatus implements the API. It responds from the watch cache, so it works while etcd is unavailable.
 func (s clusterService) GetStatus(ctx context.Context, req *connect.Request[controlv1.GetStatusRequest]) (*connect.Response[controlv1.GetStatusResponse], error) {
 	resp, err := s.status(ctx, req.Msg.GetKeyspace())
 	if err != nil {
@@ -63,7 +63,7 @@ func (s *Server) keyspaceStatus(v *topo.KeyspaceView) *controlv1.KeyspaceStatus 
 	return out
 }
 
-// shardNames are those of the records and those in which tablets have registered, in the order of their ranges.
+// shardNames returns the shards that have a record or a registered tablet, in key range order.
 func shardNames(v *topo.KeyspaceView) []string {
 	var names []string
 	for name := range v.Shards {
@@ -92,21 +92,21 @@ func (s *Server) shardStatus(v *topo.KeyspaceView, name string) *controlv1.Shard
 		return strings.Compare(a.GetTablet().GetAlias(), b.GetTablet().GetAlias())
 	})
 	sum := evidence.ShardHealth(rec, v.Record, observed, time.Now())
-	out.Health, out.Reasons = health(sum.Health), sum.Reasons
+	out.Health, out.Reasons = healthToProto(sum.Health), sum.Reasons
 	return out
 }
 
-// page is the data of the web page.
-func (s *Server) page(ctx context.Context) (web.Cluster, error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+// pageData collects the data for the web page.
+func (s *Server) pageData(ctx context.Context) (web.Cluster, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	status, err := s.status(ctx, "")
 	if err != nil {
 		return web.Cluster{}, err
 	}
 	out := web.Cluster{Status: status}
-	o := s.orchestration()
-	// What cannot be told now, because the topology is away or this node does not look, is left out.
+	o := s.orchestratorService()
+	// Omit the sections that are unavailable because etcd is down or this node runs no orchestrator.
 	if res, err := o.ListFindings(ctx, connect.NewRequest(&controlv1.ListFindingsRequest{})); err == nil {
 		out.Findings = res.Msg
 	}

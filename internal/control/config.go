@@ -1,8 +1,6 @@
-// Package control is the API of the cluster: it authorises, checks and performs what operators ask for, by the topology and
-// the agents, and shows what the fleet reports.
+// Package control implements the control node, which serves the cluster's admin API. It authenticates and validates operator requests, carries them out through the topology and the agents, and reports cluster status.
 //
-// It keeps no state of its own, so any number of control nodes may run, and it is in no query's path. Beside the API each node runs
-// the orchestrator (package orch/loop); what is wrong and what is done about it is decided there and not here.
+// A control node is stateless and is not in the query path, so any number of them can run. Each node also hosts the orchestrator (package orch), which detects failures and chooses recovery actions.
 package control
 
 import (
@@ -25,25 +23,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Config is the configuration of the control role. Make one with DefaultConfig.
+// Config configures a control node. Start from DefaultConfig.
 type Config struct {
-	// Listen is where gRPC, Connect, JSON, the web page, /healthz and /metrics are served: HOST:PORT.
+	// Listen is the HOST:PORT that serves gRPC, Connect, JSON, the web page, /healthz and /metrics.
 	Listen string
-	// Etcd lists the endpoints of the topology; Prefix is the cluster's, empty for the usual one.
+	// Etcd lists the etcd endpoints. Prefix is the cluster's key prefix; empty selects the default.
 	Etcd   []string
 	Prefix string
-	// TokenFile, if set, holds a secret that every caller must send as bearer token or as password.
+	// TokenFile, if set, contains a secret that every caller must send as a bearer token or basic auth password.
 	TokenFile string
-	// Name tells this node from others, in locks and logs; host and port unless set.
+	// Name identifies this node in locks and logs. It defaults to the host and port.
 	Name string
-	// HooksFile, if set, lists the programs and services that are told of findings and recoveries: see docs/hooks.md.
+	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries. See docs/hooks.md.
 	HooksFile string
-	// CredentialsFile holds the accounts on the servers. Without it servers are still tried, and their refusals show that they live.
+	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it, because a rejected login shows that a server is alive.
 	CredentialsFile string
-	// Observe keeps this node from acting on what it finds by itself. What people ask of it, it does.
+	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
-	// Seam lets tests end this node at a point of a workflow; nil in production.
-	Seam run.Seam
+	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in production.
+	Failpoint run.Failpoint
 }
 
 // DefaultConfig returns the configuration of a local cluster.
@@ -51,7 +49,7 @@ func DefaultConfig() Config {
 	return Config{Listen: "127.0.0.1:15000", Etcd: []string{"http://127.0.0.1:15379"}}
 }
 
-// Validate says what is wrong with the configuration.
+// Validate returns an error if the configuration is invalid.
 func (c Config) Validate() error {
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		return errcode.Wrap(errcode.BadConfig, err, fmt.Sprintf("listen address %q must be HOST:PORT", c.Listen))
@@ -62,38 +60,38 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// maxToken bounds the token's file.
-const maxToken = 4096
+// maxTokenBytes limits the size of the token.
+const maxTokenBytes = 4096
 
-// token reads the secret; empty without a file.
+// token reads the API token. It returns "" if no file is configured.
 func (c Config) token() (string, error) {
 	if c.TokenFile == "" {
 		return "", nil
 	}
 	b, err := os.ReadFile(c.TokenFile)
 	if err != nil {
-		return "", errcode.Wrap(errcode.BadConfig, err, "the token cannot be read")
+		return "", errcode.Wrap(errcode.BadConfig, err, "cannot read the token file")
 	}
 	b = bytes.TrimSpace(b)
-	if len(b) < 16 || len(b) > maxToken {
-		return "", errcode.New(errcode.BadConfig, fmt.Sprintf("the token in %s must have 16 to %d bytes", c.TokenFile, maxToken))
+	if len(b) < 16 || len(b) > maxTokenBytes {
+		return "", errcode.New(errcode.BadConfig, fmt.Sprintf("the token in %s must be 16 to %d bytes long", c.TokenFile, maxTokenBytes))
 	}
 	return string(b), nil
 }
 
-// credentials reads the accounts on the servers; empty ones without a file.
+// credentials reads the MySQL credentials. They are empty if no file is configured.
 func (c Config) credentials() (credentials.Credentials, error) {
 	if c.CredentialsFile == "" {
 		return credentials.Credentials{}, nil
 	}
 	creds, err := credentials.Load(c.CredentialsFile)
 	if err != nil {
-		return creds, errcode.Wrap(errcode.BadConfig, err, "the accounts on the servers cannot be read")
+		return creds, errcode.Wrap(errcode.BadConfig, err, "cannot read the credentials file")
 	}
 	return creds, nil
 }
 
-// Run runs a control node until ctx ends.
+// Run runs a control node until ctx is canceled.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -108,9 +106,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	defer store.Close()
 	tp := topo.New(store).WithLogger(log)
-	var told hooks.Config
+	var hookConfig hooks.Config
 	if cfg.HooksFile != "" {
-		if told, err = hooks.Load(cfg.HooksFile); err != nil {
+		if hookConfig, err = hooks.Load(cfg.HooksFile); err != nil {
 			return err
 		}
 	}
@@ -121,7 +119,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	name := cfg.Name
 	if name == "" {
-		host, _ := os.Hostname() // an empty host leaves the port as the name
+		host, _ := os.Hostname() // on error, the address alone names the node
 		name = "control " + host + " " + ln.Addr().String()
 	}
 	creds, err := cfg.credentials()
@@ -130,7 +128,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	dialer := fleet.NewDialer()
 	defer dialer.Close()
-	o, err := newOrchestrator(cfg, node{name: name, address: ln.Addr().String(), hooks: hooks.New(told, name, log), accounts: creds}, tp, dialer, log)
+	o, err := newOrchestrator(cfg, node{name: name, address: ln.Addr().String(), hooks: hooks.New(hookConfig, name, log), accounts: creds}, tp, dialer, log)
 	if err != nil {
 		return err
 	}

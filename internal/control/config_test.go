@@ -37,7 +37,7 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// TestRun runs a node on a real etcd, stops etcd and starts it again: the status goes on, and so does the node afterwards.
+// TestRun runs a node against a real etcd and restarts etcd. The status must stay available during the outage, and the node must recover afterward.
 func TestRun(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	store := embed.DefaultConfig()
@@ -72,22 +72,22 @@ func TestRun(t *testing.T) {
 	await(t, "the keyspace in the status", func() bool { return seen() == 1 })
 
 	node.Stop()
-	await(t, "that the node says it cannot work", func() bool { return !healthy() })
+	await(t, "the node to report unhealthy", func() bool { return !healthy() })
 	if seen() != 1 {
-		t.Error("the status was lost with the topology")
+		t.Error("the status is unavailable while etcd is down")
 	}
 	if node, err = embed.Start(t.Context(), store, log); err != nil {
 		t.Fatal(err)
 	}
 	defer node.Stop()
-	await(t, "that the node works again", healthy)
+	await(t, "the node to recover", healthy)
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 }
 
-func TestRunRefusesAWeakToken(t *testing.T) {
+func TestRunRejectsShortToken(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(file, []byte("short\n"), 0o600); err != nil {
 		t.Fatal(err)

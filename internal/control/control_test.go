@@ -33,7 +33,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// api is a control node over a store in memory, with clients of its services.
+// api is a control node on an in-memory store, with clients for its services.
 type api struct {
 	topo      *topo.Topo
 	url       string
@@ -55,19 +55,19 @@ func newAPI(t *testing.T, token string, opts ...connect.ClientOption) *api {
 	tp := topo.New(store).WithLogger(log)
 	dialer := fleet.NewDialer()
 	t.Cleanup(dialer.Close)
-	watch := fleet.New(tp, dialer, log)
+	watch := fleet.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); watch.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
-	kinds := append(reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer}), slow{})
+	kinds := append(reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer}), blockingKind{})
 	runner, err := run.New(run.Config{Topo: tp, Owner: "test", Kinds: kinds, Log: log})
 	if err != nil {
 		t.Fatal(err)
 	}
-	worked := make(chan struct{})
-	go func() { defer close(worked); runner.Run(ctx) }()
-	t.Cleanup(func() { cancel(); <-worked })
+	runnerDone := make(chan struct{})
+	go func() { defer close(runnerDone); runner.Run(ctx) }()
+	t.Cleanup(func() { cancel(); <-runnerDone })
 	srv := httptest.NewUnstartedServer(control.New(control.Parts{
 		Topo: tp, Fleet: watch, Agents: dialer, Log: log, Token: token,
 		Name: "test", Workflows: runner,
@@ -102,8 +102,8 @@ func call[Req, Resp any](t *testing.T, method func(context.Context, *connect.Req
 	return resp.Msg
 }
 
-// refuse calls a method that must fail with the code, and returns the error's text.
-func refuse[Req, Resp any](t *testing.T, code connect.Code, method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) string {
+// wantRPCError calls a method that must fail with code and returns the error text.
+func wantRPCError[Req, Resp any](t *testing.T, code connect.Code, method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) string {
 	t.Helper()
 	_, err := method(t.Context(), connect.NewRequest(req))
 	if connect.CodeOf(err) != code || err == nil {
@@ -117,8 +117,8 @@ func createShop(t *testing.T, a *api, shards ...string) {
 	call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: shards})
 }
 
-// withShard makes keyspace shop with one shard of three tablets, initialised.
-func withShard(t *testing.T, a *api) *orchtest.World {
+// withShard creates the keyspace shop with one initialized shard of three tablets.
+func withShard(t *testing.T, a *api) *orchtest.Model {
 	t.Helper()
 	createShop(t, a, "0")
 	w := orchtest.New(t, a.topo, "shop", "0", "zone1-101", "zone1-102", "zone1-103")
@@ -129,7 +129,7 @@ func withShard(t *testing.T, a *api) *orchtest.World {
 func TestKeyspaces(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
-	refuse(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
 	again := call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
 		Name: proto.String("shop"), Shards: []string{"-80", "80-"}, IfNotExists: proto.Bool(true),
 	})
@@ -143,7 +143,7 @@ func TestKeyspaces(t *testing.T) {
 		{Name: proto.String("x"), DbName: proto.String("_pelorus")},
 		{Name: proto.String("x"), Durability: topov1.Durability(77).Enum()},
 	} {
-		refuse(t, connect.CodeInvalidArgument, a.keyspaces.CreateKeyspace, bad)
+		wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.CreateKeyspace, bad)
 	}
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: proto.String("shop"), Durability: semi.Enum()})
@@ -151,8 +151,8 @@ func TestKeyspaces(t *testing.T) {
 	if got.GetKeyspace().GetDurability() != semi || len(got.GetShards()) != 2 {
 		t.Errorf("got %v", got)
 	}
-	refuse(t, connect.CodeNotFound, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: proto.String("none")})
-	refuse(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop")})
+	wantRPCError(t, connect.CodeNotFound, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: proto.String("none")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop")})
 	call(t, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
 	if n := len(call(t, a.keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{}).GetKeyspaces()); n != 0 {
 		t.Errorf("%d keyspaces left", n)
@@ -166,20 +166,20 @@ func TestShards(t *testing.T) {
 		return &controlv1.CreateShardRequest{Keyspace: proto.String("shop"), Name: &name}
 	}
 	if rec := call(t, a.shards.CreateShard, shard("-40")).GetShard(); rec.GetServing() {
-		t.Error("a shard whose range is served already serves too")
+		t.Error("a shard that overlaps a serving shard was created as serving")
 	}
-	refuse(t, connect.CodeAlreadyExists, a.shards.CreateShard, shard("-80"))
-	refuse(t, connect.CodeInvalidArgument, a.shards.CreateShard, shard("80"))
-	refuse(t, connect.CodeNotFound, a.shards.CreateShard, &controlv1.CreateShardRequest{Keyspace: proto.String("none"), Name: proto.String("0")})
+	wantRPCError(t, connect.CodeAlreadyExists, a.shards.CreateShard, shard("-80"))
+	wantRPCError(t, connect.CodeInvalidArgument, a.shards.CreateShard, shard("80"))
+	wantRPCError(t, connect.CodeNotFound, a.shards.CreateShard, &controlv1.CreateShardRequest{Keyspace: proto.String("none"), Name: proto.String("0")})
 	overlapping := shard("40-80")
 	overlapping.Serving = proto.Bool(true)
-	refuse(t, connect.CodeFailedPrecondition, a.shards.CreateShard, overlapping)
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.CreateShard, overlapping)
 
 	set := func(name string, serving, force bool) *controlv1.UpdateShardRequest {
 		return &controlv1.UpdateShardRequest{Keyspace: proto.String("shop"), Name: &name, Serving: &serving, Force: &force}
 	}
-	refuse(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-40", true, true))
-	refuse(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-80", false, false))
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-40", true, true))
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-80", false, false))
 	call(t, a.shards.UpdateShard, set("-80", false, true))
 	call(t, a.shards.UpdateShard, set("-40", true, false))
 	call(t, a.shards.DeleteShard, &controlv1.DeleteShardRequest{Keyspace: proto.String("shop"), Name: proto.String("-80")})
@@ -189,16 +189,16 @@ func TestShards(t *testing.T) {
 	}
 }
 
-func TestDeleteProtectsWhatServes(t *testing.T) {
+func TestDeleteRejectsServingShard(t *testing.T) {
 	a := newAPI(t, "")
 	withShard(t, a)
 	recursive := &controlv1.DeleteShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0"), Recursive: proto.Bool(true)}
-	refuse(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, recursive)
-	refuse(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
-	refuse(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, recursive)
+	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
 		Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true),
 	})
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
 	call(t, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-103")})
 	recursive.Force = proto.Bool(true)
 	call(t, a.shards.DeleteShard, recursive)
@@ -207,7 +207,7 @@ func TestDeleteProtectsWhatServes(t *testing.T) {
 	}
 }
 
-// TestRefusedDeletionChangesNothing has a keyspace with one shard, the last, whose rows are being moved.
+// TestRefusedDeletionChangesNothing tries to delete a keyspace while a workflow is moving the rows of its last shard.
 func TestRefusedDeletionChangesNothing(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
@@ -222,7 +222,7 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	all := &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true), Force: proto.Bool(true)}
-	if text := refuse(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, all); !strings.Contains(text, "shop.move") {
+	if text := wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, all); !strings.Contains(text, "shop.move") {
 		t.Errorf("refused with %q", text)
 	}
 	shards := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: proto.String("shop")}).GetShards()
@@ -231,7 +231,7 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 		t.Errorf("%d shards and %d tablets are left, want 2 of each", len(shards), len(tablets))
 	}
 	call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String("shop.move")})
-	getUntil(t, a, "shop.move", workflowv1.State_STATE_CANCELLED)
+	awaitWorkflowState(t, a, "shop.move", workflowv1.State_STATE_CANCELLED)
 	call(t, a.keyspaces.DeleteKeyspace, all)
 	if left := call(t, a.fleet.ListTablets, &controlv1.ListTabletsRequest{}).GetTablets(); len(left) != 0 {
 		t.Errorf("tablets left: %v", left)
@@ -246,20 +246,20 @@ func TestReparentsOverTheAPI(t *testing.T) {
 	if got.GetShard().GetPrimary() != "zone1-102" || got.GetShard().GetTerm() != 2 || len(got.GetSteps()) == 0 {
 		t.Errorf("got %v", got)
 	}
-	refuse(t, connect.CodeFailedPrecondition, a.shards.ReparentPlanned, planned)
+	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.ReparentPlanned, planned)
 	if _, err := a.shards.ReparentPlanned(t.Context(), connect.NewRequest(planned)); err == nil || !strings.Contains(err.Error(), "; nothing was changed)") {
-		t.Errorf("what is refused before anything is done says %v", err)
+		t.Errorf("error of a reparent rejected before any change: %v", err)
 	}
-	refuse(t, connect.CodeInvalidArgument, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{
+	wantRPCError(t, connect.CodeInvalidArgument, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{
 		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("nonsense"),
 	})
-	refuse(t, connect.CodeNotFound, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("-")})
+	wantRPCError(t, connect.CodeNotFound, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("-")})
 	w.Do("zone1-102", (*orchtest.Server).Kill)
 	emergency := &controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}
 	if got := call(t, a.shards.ReparentEmergency, emergency); got.GetShard().GetTerm() != 3 {
 		t.Errorf("got %v", got)
 	}
-	// A refusal carries the steps that were taken.
+	// The error reports the steps that were performed.
 	w.Do("zone1-103", (*orchtest.Server).Mute)
 	w.Do("zone1-101", (*orchtest.Server).Mute)
 	_, err := a.shards.ReparentEmergency(t.Context(), connect.NewRequest(emergency))
@@ -267,8 +267,8 @@ func TestReparentsOverTheAPI(t *testing.T) {
 	if !errors.As(err, &coded) || coded.Code() != connect.CodeFailedPrecondition {
 		t.Fatalf("error %v", err)
 	}
-	if !strings.Contains(coded.Message(), "; what it had done was taken back)") {
-		t.Errorf("what failed on the way says %v", err)
+	if !strings.Contains(coded.Message(), "; its changes were rolled back)") {
+		t.Errorf("error of a reparent that failed midway: %v", err)
 	}
 }
 
@@ -279,28 +279,28 @@ func TestTablets(t *testing.T) {
 		return &controlv1.SetTabletTypeRequest{Alias: &alias, Type: to.Enum()}
 	}
 	const replica, rdonly, prim = topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_PRIMARY
-	refuse(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", prim))
-	refuse(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", topov1.TabletType_TABLET_TYPE_BACKUP))
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-101", replica))
-	refuse(t, connect.CodeNotFound, a.fleet.SetTabletType, setType("zone1-999", replica))
-	// By default the primary goes on waiting for the last replica.
+	wantRPCError(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", prim))
+	wantRPCError(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", topov1.TabletType_TABLET_TYPE_BACKUP))
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-101", replica))
+	wantRPCError(t, connect.CodeNotFound, a.fleet.SetTabletType, setType("zone1-999", replica))
+	// With default durability, the primary keeps waiting for ACKs from the last replica.
 	call(t, a.fleet.SetTabletType, setType("zone1-102", rdonly))
-	w.Do("zone1-101", func(s *orchtest.Server) { s.Wait(true) })
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
-	w.Do("zone1-101", func(s *orchtest.Server) { s.Wait(false) })
+	w.Do("zone1-101", func(s *orchtest.Server) { s.RequireAcks(true) })
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
+	w.Do("zone1-101", func(s *orchtest.Server) { s.RequireAcks(false) })
 	call(t, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 	call(t, a.fleet.SetTabletType, setType("zone1-102", replica))
 	call(t, a.fleet.SetTabletType, setType("zone1-103", replica))
-	// While the primary does not serve each may be the only one that has its last commits.
-	w.Do("zone1-101", (*orchtest.Server).Shut)
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
-	w.Do("zone1-101", (*orchtest.Server).Open)
+	// While the primary is not serving, any replica may hold the only copy of its last commits.
+	w.Do("zone1-101", (*orchtest.Server).MakeReadOnly)
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
+	w.Do("zone1-101", (*orchtest.Server).MakeWritable)
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
 	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: proto.String("shop"), Durability: semi.Enum()})
 	call(t, a.fleet.SetTabletType, setType("zone1-102", rdonly))
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 
-	refuse(t, connect.CodeFailedPrecondition, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-101")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-101")})
 	call(t, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-103")})
 	status := call(t, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")}).GetStatus()
 	if status.GetServer().Responding == nil || status.GetServer().GetResponding() || status.GetServer().ReadOnly != nil {
@@ -308,13 +308,13 @@ func TestTablets(t *testing.T) {
 	}
 	call(t, a.fleet.StartTablet, &controlv1.StartTabletRequest{Alias: proto.String("zone1-103")})
 	w.Do("zone1-103", (*orchtest.Server).Mute)
-	text := refuse(t, connect.CodeUnavailable, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")})
+	text := wantRPCError(t, connect.CodeUnavailable, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")})
 	if !strings.Contains(text, "PLR1711") || !strings.Contains(text, "zone1-103") {
 		t.Errorf("error %s", text)
 	}
 }
 
-// await asks until the answer is as wanted: what the fleet sees comes a moment later than it happens.
+// await polls until ok returns true. The control node sees changes after a short delay.
 func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
@@ -325,7 +325,7 @@ func await(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -347,13 +347,13 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 		var out []string
 		for _, f := range call(t, a.cluster.RunDoctor, &controlv1.RunDoctorRequest{}).GetFindings() {
 			if f.GetCure() == "" || f.GetMessage() == "" {
-				t.Errorf("finding without cure or message: %v", f)
+				t.Errorf("finding lacks an action or message: %v", f)
 			}
 			out = append(out, f.GetCode())
 		}
 		return out
 	}
-	// Model agents report a part of what real ones do.
+	// Fake agents report only some of the fields that real ones do.
 	if got := doctor(); !slices.Equal(got, []string{"analyses_blind"}) {
 		t.Errorf("a healthy cluster has findings: %v", got)
 	}
@@ -368,13 +368,13 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 	}
 	w.Do("zone1-101", (*orchtest.Server).Mute)
 	await(t, "an unknown shard", func() bool { return shard().GetHealth() == controlv1.Health_HEALTH_UNKNOWN })
-	refuse(t, connect.CodeNotFound, a.cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: proto.String("none")})
+	wantRPCError(t, connect.CodeNotFound, a.cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: proto.String("none")})
 }
 
-func TestDoctorSeesHoles(t *testing.T) {
+func TestDoctorReportsKeyRangeGap(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-40", "80-")
-	await(t, "the hole", func() bool {
+	await(t, "the key range gap finding", func() bool {
 		for _, f := range call(t, a.cluster.RunDoctor, &controlv1.RunDoctorRequest{}).GetFindings() {
 			if f.GetCode() == "serving_shards" && strings.Contains(f.GetMessage(), "80-") {
 				return true
@@ -407,11 +407,11 @@ func TestVSchema(t *testing.T) {
 		`{"sharded": true, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "nope"}]}}}`,
 		`{"sharded": true, "vindexes": {"v": {"type": "nope"}}}`,
 	} {
-		refuse(t, connect.CodeInvalidArgument, a.keyspaces.ApplyVSchema, apply(bad))
+		wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.ApplyVSchema, apply(bad))
 	}
 	stale := apply(good)
 	stale.Revision = proto.Int64(first.GetRevision() - 1)
-	refuse(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
+	wantRPCError(t, connect.CodeAborted, a.keyspaces.ApplyVSchema, stale)
 }
 
 func TestRoutingRules(t *testing.T) {
@@ -423,8 +423,8 @@ func TestRoutingRules(t *testing.T) {
 	if !strings.Contains(got.GetJson(), "shop.customer") || got.GetRevision() == 0 {
 		t.Errorf("got %v", got)
 	}
-	refuse(t, connect.CodeInvalidArgument, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: proto.String(`{"rulez": 1}`)})
-	refuse(t, connect.CodeAborted, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &rules, Revision: proto.Int64(1)})
+	wantRPCError(t, connect.CodeInvalidArgument, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: proto.String(`{"rulez": 1}`)})
+	wantRPCError(t, connect.CodeAborted, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &rules, Revision: proto.Int64(1)})
 }
 
 func TestApplySchema(t *testing.T) {
@@ -437,7 +437,7 @@ func TestApplySchema(t *testing.T) {
 	if !got.GetComplete() || len(got.GetStatements()) != 2 || len(got.GetResults()) != 1 || got.GetResults()[0].GetStatementsDone() != 2 {
 		t.Errorf("got %v", got)
 	}
-	if sql := w.Look("zone1-101").SQL; len(sql) != 2 || !strings.HasPrefix(sql[0], "CREATE TABLE a") {
+	if sql := w.Inspect("zone1-101").SQL; len(sql) != 2 || !strings.HasPrefix(sql[0], "CREATE TABLE a") {
 		t.Errorf("the primary got %q", sql)
 	}
 	w.Do("zone1-101", func(s *orchtest.Server) { s.BreakSQL("BROKEN x") })
@@ -445,12 +445,12 @@ func TestApplySchema(t *testing.T) {
 	if r := got.GetResults()[0]; got.GetComplete() || r.GetStatementsDone() != 1 || !strings.Contains(r.GetError(), "1064") {
 		t.Errorf("got %v", got)
 	}
-	refuse(t, connect.CodeInvalidArgument, a.keyspaces.ApplySchema, apply(" ; "))
+	wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.ApplySchema, apply(" ; "))
 	shard := apply("CREATE TABLE e (id INT)")
 	shard.Shards = []string{"-80"}
-	refuse(t, connect.CodeNotFound, a.keyspaces.ApplySchema, shard)
+	wantRPCError(t, connect.CodeNotFound, a.keyspaces.ApplySchema, shard)
 	w.Do("zone1-101", (*orchtest.Server).Kill)
-	refuse(t, connect.CodeFailedPrecondition, a.keyspaces.ApplySchema, apply("CREATE TABLE f (id INT)"))
+	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.ApplySchema, apply("CREATE TABLE f (id INT)"))
 }
 
 func TestUsers(t *testing.T) {
@@ -460,7 +460,7 @@ func TestUsers(t *testing.T) {
 		t.Error("a user without a password has one")
 	}
 	set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: proto.String("secret"), Keyspaces: &controlv1.KeyspaceList{Names: []string{"shop"}}})
-	// What is not named stays.
+	// Unset fields keep their values.
 	u := set(&controlv1.SetUserRequest{Name: proto.String("root"), ReadOnly: proto.Bool(true)})
 	if !u.GetHasPassword() || !u.GetReadOnly() || len(u.GetKeyspaces()) != 1 {
 		t.Errorf("user %v", u)
@@ -470,14 +470,14 @@ func TestUsers(t *testing.T) {
 		t.Errorf("record %v, %v", rec, err)
 	}
 	if strings.Contains(rec.String(), "secret") {
-		t.Error("the password itself was kept")
+		t.Error("the plaintext password was stored")
 	}
 	if u := set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: proto.String("")}); u.GetHasPassword() {
-		t.Error("the password was not taken away")
+		t.Error("the password was not removed")
 	}
-	refuse(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: proto.String("a/b")})
+	wantRPCError(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: proto.String("a/b")})
 	call(t, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: proto.String("root")})
-	refuse(t, connect.CodeNotFound, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: proto.String("root")})
+	wantRPCError(t, connect.CodeNotFound, a.users.DeleteUser, &controlv1.DeleteUserRequest{Name: proto.String("root")})
 	if n := len(call(t, a.users.ListUsers, &controlv1.ListUsersRequest{}).GetUsers()); n != 0 {
 		t.Errorf("%d users left", n)
 	}
@@ -540,12 +540,12 @@ func TestJSONOverHTTP1(t *testing.T) {
 func TestGRPC(t *testing.T) {
 	a := newAPI(t, "", connect.WithGRPC())
 	createShop(t, a, "0")
-	refuse(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
 }
 
 func TestToken(t *testing.T) {
 	a := newAPI(t, "0123456789abcdef")
-	refuse(t, connect.CodeUnauthenticated, a.keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
+	wantRPCError(t, connect.CodeUnauthenticated, a.keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
 	req := connect.NewRequest(&controlv1.ListKeyspacesRequest{})
 	req.Header().Set("Authorization", "Bearer 0123456789abcdef")
 	if _, err := a.keyspaces.ListKeyspaces(t.Context(), req); err != nil {

@@ -22,47 +22,47 @@ import (
 
 // RunDoctor implements the API.
 func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[controlv1.RunDoctorRequest]) (*connect.Response[controlv1.RunDoctorResponse], error) {
-	look, cancel := context.WithTimeout(ctx, topoTime)
+	topoCtx, cancel := context.WithTimeout(ctx, topoTimeout)
 	defer cancel()
-	status, err := s.status(look, req.Msg.GetKeyspace())
+	status, err := s.status(topoCtx, req.Msg.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
 	f := new(checkup.Findings)
-	if _, err := s.Topo.Keyspaces(look); err != nil {
-		ctx = look // what else is there to read is not waited for again
-		f.Add(checkup.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(), "bring etcd back; statements run on meanwhile by what the gateways last read")
-	} else if err := s.examineVSchemas(ctx, f); err != nil {
+	if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
+		ctx = topoCtx // do not wait for etcd again in later reads
+		f.Add(checkup.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(), "restore etcd; until then, gateways keep serving from their cached topology")
+	} else if err := s.checkVSchemas(ctx, f); err != nil {
 		return nil, err
 	}
 	resp := &controlv1.RunDoctorResponse{TabletsChecked: proto.Uint32(0), ShardsChecked: proto.Uint32(0)}
 	if len(status.GetKeyspaces()) == 0 {
-		f.Add(checkup.Info, "no_keyspace", "cluster", "there is no keyspace", "create one: pelorus keyspace create NAME --shards ...")
+		f.Add(checkup.Info, "no_keyspace", "cluster", "the cluster has no keyspaces", "create one: pelorus keyspace create NAME --shards ...")
 	}
 	for _, ks := range status.GetKeyspaces() {
-		f.Keyspace(ks)
+		f.CheckKeyspace(ks)
 		for _, shard := range ks.GetShards() {
 			*resp.ShardsChecked++
-			f.Shard(shard)
+			f.CheckShard(shard)
 			if s.Orchestrator != nil {
 				view, _ := s.Orchestrator.Shard(shard.GetKeyspace(), shard.GetName())
-				f.Orchestrator(shard.GetKeyspace()+"/"+shard.GetName(), view.Findings)
+				f.AddOrchestratorFindings(shard.GetKeyspace()+"/"+shard.GetName(), view.Findings)
 			}
 			for _, t := range shard.GetTablets() {
 				*resp.TabletsChecked++
-				f.Tablet(t)
+				f.CheckTablet(t)
 			}
 		}
 	}
-	resp.Upgrade = s.examineReleases(ctx, f, status)
+	resp.Upgrade = s.checkReleases(ctx, f, status)
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int { return int(b.GetSeverity()) - int(a.GetSeverity()) })
 	resp.Findings = f.List
 	return connect.NewResponse(resp), nil
 }
 
-// examineVSchemas compiles all vschemas as a gateway does.
-func (s *Server) examineVSchemas(ctx context.Context, f *checkup.Findings) error {
-	inputs, err := vschemas.Inputs(ctx, s.Topo)
+// checkVSchemas compiles all vschemas as a gateway would and adds a finding for each problem.
+func (s *Server) checkVSchemas(ctx context.Context, f *checkup.Findings) error {
+	inputs, err := vschemas.VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return err
 	}
@@ -72,13 +72,13 @@ func (s *Server) examineVSchemas(ctx context.Context, f *checkup.Findings) error
 	}
 	_, problems := vschema.NewCluster(inputs, rules.GetJson(), 0)
 	for _, p := range problems {
-		f.Add(checkup.Failure, "vschema_problem", "cluster", p.Error(), "correct it and apply it: pelorus vschema apply, pelorus routing-rules apply")
+		f.Add(checkup.Failure, "vschema_problem", "cluster", p.Error(), "fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
 	}
 	return nil
 }
 
-// examineReleases looks at the releases of all parts, and at what agents do not report.
-func (s *Server) examineReleases(ctx context.Context, f *checkup.Findings, status *controlv1.GetStatusResponse) *controlv1.Upgrade {
+// checkReleases checks all components for version skew and for status fields that agents do not report.
+func (s *Server) checkReleases(ctx context.Context, f *checkup.Findings, status *controlv1.GetStatusResponse) *controlv1.Upgrade {
 	cluster := upgrade.Cluster{Nodes: []upgrade.Node{{Name: s.Name, Release: version.Version}}}
 	nodes, err := s.Topo.Nodes(ctx)
 	for _, n := range nodes {
@@ -89,37 +89,37 @@ func (s *Server) examineReleases(ctx context.Context, f *checkup.Findings, statu
 	for _, ks := range status.GetKeyspaces() {
 		for _, shard := range ks.GetShards() {
 			for _, t := range shard.GetTablets() {
-				cluster.Tablets = append(cluster.Tablets, releaseOf(shard, t))
+				cluster.Tablets = append(cluster.Tablets, tabletRelease(shard, t))
 			}
 		}
 	}
-	for _, row := range analysis.Table() {
-		cluster.Needs = append(cluster.Needs, upgrade.Need{Code: string(row.Code), Facts: row.Needs})
+	for _, rule := range analysis.Rules() {
+		cluster.Needs = append(cluster.Needs, upgrade.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})
 	}
-	advice, skews := upgrade.Look(cluster)
+	advice, skews := upgrade.PlanUpgrade(cluster)
 	if err != nil {
 		advice.Unseen = append(advice.Unseen, "other control nodes: the topology cannot be read")
 	}
 	for _, skew := range skews {
-		if skew.Serious {
-			f.Add(checkup.Failure, "version_unsupported", skew.Scope, skew.Message, skew.Cure)
+		if skew.Unsupported {
+			f.Add(checkup.Failure, "version_unsupported", skew.Scope, skew.Message, skew.Hint)
 		} else {
-			f.Add(checkup.Info, "version_skew", skew.Scope, skew.Message, skew.Cure)
+			f.Add(checkup.Info, "version_skew", skew.Scope, skew.Message, skew.Hint)
 		}
 	}
 	if n := len(advice.GetBlind()); n > 0 {
-		f.Add(checkup.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses work in part only, because agents do not report all that they look at", n, len(cluster.Needs)),
-			"upgrade these agents; nothing is repaired by what is not known")
+		f.Add(checkup.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
+			"upgrade these agents; the orchestrator does not act on missing facts")
 	}
 	return advice
 }
 
-// releaseOf is a tablet as package upgrade looks at it.
-func releaseOf(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) upgrade.Tablet {
+// tabletRelease converts a tablet's status to the input of the upgrade check.
+func tabletRelease(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) upgrade.Tablet {
 	rec := t.GetTablet()
 	out := upgrade.Tablet{
 		Alias: rec.GetAlias(), Shard: shard.GetKeyspace() + "/" + shard.GetName(), Primary: shard.GetShard().GetTerm() > 0 && shard.GetShard().GetPrimary() == rec.GetAlias(),
-		Well: shard.GetHealth() == controlv1.Health_HEALTH_OK && t.GetHealth() == controlv1.Health_HEALTH_OK, Server: serverVersion(rec.GetFlavor(), rec.GetServerVersion()),
+		Healthy: shard.GetHealth() == controlv1.Health_HEALTH_OK && t.GetHealth() == controlv1.Health_HEALTH_OK, Server: serverVersion(rec.GetFlavor(), rec.GetServerVersion()),
 	}
 	if !t.GetStale() && t.GetStatus() != nil {
 		out.Status = t.GetStatus()
@@ -130,10 +130,10 @@ func releaseOf(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) upgrade.
 	return out
 }
 
-// serverVersion is a version in the form in which servers say it themselves, with the family.
-func serverVersion(family, text string) string {
-	if family == gtid.MariaDB.String() && !strings.Contains(strings.ToLower(text), family) {
-		return text + "-" + family
+// serverVersion returns a version as the server itself reports it, including the MariaDB suffix.
+func serverVersion(flavor, text string) string {
+	if flavor == gtid.MariaDB.String() && !strings.Contains(strings.ToLower(text), flavor) {
+		return text + "-" + flavor
 	}
 	return text
 }

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// keyspaceService answers KeyspaceService; the parts about schemas are in schema.go and vschema.go.
+// keyspaceService implements KeyspaceService. The schema methods are in schema.go and vschema.go.
 type keyspaceService struct{ *Server }
 
 // CreateKeyspace implements the API.
@@ -33,7 +33,7 @@ func (s keyspaceService) CreateKeyspace(ctx context.Context, req *connect.Reques
 		}
 	}
 	if _, ok := topov1.Durability_name[int32(m.GetDurability())]; !ok {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("durability %d is not known", m.GetDurability()))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown durability %d", m.GetDurability()))
 	}
 	if m.GetDbName() != "" {
 		if err := topo.ValidateKeyspaceName(m.GetDbName()); err != nil {
@@ -74,7 +74,7 @@ func (s keyspaceService) ListKeyspaces(ctx context.Context, _ *connect.Request[c
 	for _, name := range names {
 		rec, _, err := s.Topo.Keyspace(ctx, name)
 		if errors.Is(err, topo.ErrNotFound) {
-			continue // deleted since
+			continue // deleted concurrently
 		}
 		if err != nil {
 			return nil, err
@@ -97,7 +97,7 @@ func (s keyspaceService) GetKeyspace(ctx context.Context, req *connect.Request[c
 	return connect.NewResponse(&controlv1.GetKeyspaceResponse{Keyspace: rec, Shards: shards}), nil
 }
 
-// keyspace reads a record by a name that came from outside.
+// keyspace validates a user-supplied name and reads the keyspace record.
 func (s *Server) keyspace(ctx context.Context, name string) (*topov1.Keyspace, error) {
 	if err := topo.ValidateKeyspaceName(name); err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func (s keyspaceService) UpdateKeyspace(ctx context.Context, req *connect.Reques
 		return nil, err
 	}
 	if m.Durability == nil || topov1.Durability_name[int32(m.GetDurability())] == "" {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: give a durability"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: specify a durability policy"))
 	}
 	var out *topov1.Keyspace
 	err := s.Topo.UpdateKeyspace(ctx, m.GetName(), func(rec *topov1.Keyspace) error {
@@ -150,7 +150,7 @@ func (s keyspaceService) DeleteKeyspace(ctx context.Context, req *connect.Reques
 	if err := s.deleteShards(ctx, shards, true, m.GetForce()); err != nil {
 		return nil, err
 	}
-	// Tablets may have registered in shards that were never made.
+	// Tablets may have registered in shards that were never created.
 	for _, t := range tablets {
 		if err := s.Topo.DeleteTablet(ctx, t.GetAlias()); err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return nil, err

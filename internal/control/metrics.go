@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// shardCollector shows at each scrape how many shards and tablets are in which health.
+// shardCollector counts shards and tablets by health at each scrape.
 type shardCollector struct {
 	server          *Server
 	shards, tablets *prometheus.Desc
@@ -17,8 +17,8 @@ type shardCollector struct {
 func newShardCollector(s *Server) *shardCollector {
 	return &shardCollector{
 		server:  s,
-		shards:  prometheus.NewDesc("pelorus_control_shards", "Shards of a keyspace by health.", []string{"keyspace", "health"}, nil),
-		tablets: prometheus.NewDesc("pelorus_control_tablets", "Tablets of a keyspace by health.", []string{"keyspace", "health"}, nil),
+		shards:  prometheus.NewDesc("pelorus_control_shards", "Number of shards by keyspace and health.", []string{"keyspace", "health"}, nil),
+		tablets: prometheus.NewDesc("pelorus_control_tablets", "Number of tablets by keyspace and health.", []string{"keyspace", "health"}, nil),
 	}
 }
 

@@ -39,43 +39,42 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// orchestrator is what of a control node works by itself: it hears of all tablets, shares the shards with the other nodes, finds what
-// is wrong, and performs workflows.
+// orchestrator groups the background components of a control node. They monitor all tablets, divide shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
 	fleet     *fleet.Fleet
 	member    *share.Member
 	workflows *run.Runner
-	loop      *loop.Loop
+	loop      *loop.Orchestrator
 	hooks     *hooks.Hooks
 	observe   bool
 }
 
-// node is what is of this control node alone.
+// node holds the identity and settings of this control node.
 type node struct {
 	name, address string
 	hooks         *hooks.Hooks
 	accounts      credentials.Credentials
 }
 
-// newOrchestrator wires one that is not running yet.
+// newOrchestrator creates an orchestrator without starting it.
 func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *fleet.Dialer, log *slog.Logger) (*orchestrator, error) {
-	o := &orchestrator{fleet: fleet.New(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
+	o := &orchestrator{fleet: fleet.NewFleet(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
 	rec := &orchv1.ControlNode{
 		Name: &n.name, Address: &n.address, Release: proto.String(version.Version), StartedAt: timestamppb.Now(), Capabilities: &orchv1.Capabilities{},
 	}
 	if !cfg.Observe {
-		rec.Capabilities.Names = []string{share.Acts}
+		rec.Capabilities.Names = []string{share.CapabilityOrchestrator}
 	}
 	o.member = share.NewMember(tp, rec, log)
 	var err error
 	o.workflows, err = run.New(run.Config{
-		Topo: tp, Owner: n.name, Kinds: kinds(n, tp, dialer), Mine: o.mine, Admit: o.hooks.Admit, Rested: o.hooks.Rested, Seam: cfg.Seam, Log: log,
+		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer), ShouldTakeOver: o.shouldTakeOver, Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
 	o.loop, err = loop.New(loop.Config{
-		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Share: o.member, Workflows: o.workflows, Journal: o.workflows.Journal(),
+		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows, Journal: o.workflows.Journal(),
 		Servers: loop.Prober{Login: n.accounts.DBA}, Hooks: o.hooks, Log: log,
 	})
 	if err != nil {
@@ -86,39 +85,39 @@ func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *fleet.Dialer, lo
 	return o, nil
 }
 
-// kinds are the workflows that this node can perform.
-func kinds(n node, tp *topo.Topo, dialer *fleet.Dialer) []run.Kind {
-	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return vschemas.Compile(ctx, tp) }
-	rows := moves.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
+// workflowKinds returns the kinds of workflow that this node can run.
+func workflowKinds(n node, tp *topo.Topo, dialer *fleet.Dialer) []run.Kind {
+	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return vschemas.CompileVSchemas(ctx, tp) }
+	migrateDeps := moves.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
-		reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer, Fence: n.fence(), Reopen: n.reopen()}),
+		reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen()}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
-		shards.Kinds(rows),
-		materialize.Kinds(rows),
-		tables.Kinds(tables.Deps{Deps: rows, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled}),
-		backfill.Kinds(backfill.Deps{Deps: rows, VSchema: compiled}),
+		shards.Kinds(migrateDeps),
+		materialize.Kinds(migrateDeps),
+		tables.Kinds(tables.Deps{Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled}),
+		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Login: n.accounts.Stream, VSchema: compiled}),
 	)
 }
 
-// fence is the way to make a server read-only past its agent; nil without an account for it.
+// fence returns a function that makes a server read-only directly, bypassing its agent. It returns nil without DBA credentials.
 func (n node) fence() func(context.Context, *topov1.Tablet) (bool, error) {
 	if n.accounts.DBA.User == "" {
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet) (bool, error) {
-		return fence.Remote(ctx, serverOf(t), n.admin(), []string{n.accounts.App.User}, 0)
+		return fence.Remote(ctx, serverAddr(t), n.admin(), []string{n.accounts.App.User}, 0)
 	}
 }
 
-// reopen is the way back.
+// reopen returns a function that undoes fence, or nil without DBA credentials.
 func (n node) reopen() func(context.Context, *topov1.Tablet, time.Duration) error {
 	if n.accounts.DBA.User == "" {
 		return nil
 	}
 	return func(ctx context.Context, t *topov1.Tablet, since time.Duration) error {
-		return fence.Reopen(ctx, serverOf(t), n.admin(), since)
+		return fence.Reopen(ctx, serverAddr(t), n.admin(), since)
 	}
 }
 
@@ -126,23 +125,23 @@ func (n node) admin() fence.Account {
 	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.Password}
 }
 
-func serverOf(t *topov1.Tablet) string {
+func serverAddr(t *topov1.Tablet) string {
 	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 }
 
-// mine says whether this node takes a workflow over when nobody works on it: those of its shards, and those that their owners leave.
-func (o *orchestrator) mine(w *workflowv1.Workflow, idle time.Duration) bool {
-	thing := w.GetId()
+// shouldTakeOver reports whether this node should take over a workflow that no node is running. It takes over workflows on its own shards and those that the shard's owner leaves unattended.
+func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration) bool {
+	ownershipKey := w.GetId()
 	for _, claim := range w.GetClaims() {
-		if shard, ok := ledger.Claimed(claim); ok {
-			thing = shard
+		if shard, ok := ledger.ParseShardClaim(claim); ok {
+			ownershipKey = shard
 		}
 	}
-	owner := o.member.Owns(thing)
-	return (owner || !o.observe) && share.TakesOver(owner, share.Deaf(o.fleet.Shard(thing)), idle)
+	owner := o.member.Owns(ownershipKey)
+	return (owner || !o.observe) && share.ShouldResume(owner, share.Partitioned(o.fleet.Shard(ownershipKey)), idle)
 }
 
-// run works until ctx ends.
+// run runs all components until ctx is canceled.
 func (o *orchestrator) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

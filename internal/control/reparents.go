@@ -25,10 +25,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// reparentGrace is the time for taking back and for finishing, on top of what was asked for.
+// reparentGrace is the time allowed for rolling back or finishing, in addition to the requested timeout.
 const reparentGrace = 20 * time.Second
 
-// InitShard implements the API. A shard that has a primary is left as it is, unless another was asked for.
+// InitShard implements the API. It is a no-op if the shard already has a primary, unless the request names a different one.
 func (s shardService) InitShard(ctx context.Context, req *connect.Request[controlv1.InitShardRequest]) (*connect.Response[controlv1.InitShardResponse], error) {
 	m := req.Msg
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
@@ -38,8 +38,8 @@ func (s shardService) InitShard(ctx context.Context, req *connect.Request[contro
 	if p := rec.GetPrimary(); rec.GetTerm() > 0 && (m.GetPrimary() == "" || m.GetPrimary() == p) {
 		return connect.NewResponse(&controlv1.InitShardResponse{Shard: rec}), nil
 	}
-	rec, steps, err := s.reparent(ctx, rec, wish{
-		kind: reparent.Initial, primary: m.GetPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), force: m.GetForce(), title: "the first primary of %s",
+	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
+		kind: reparent.Initial, primary: m.GetPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), force: m.GetForce(), title: "elect the first primary of %s",
 	})
 	if err != nil {
 		return nil, err
@@ -54,8 +54,8 @@ func (s shardService) ReparentPlanned(ctx context.Context, req *connect.Request[
 	if err != nil {
 		return nil, err
 	}
-	rec, steps, err := s.reparent(ctx, rec, wish{
-		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), title: "a hand-over of the reign of %s",
+	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
+		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), title: "planned reparent of %s",
 	})
 	if err != nil {
 		return nil, err
@@ -70,9 +70,9 @@ func (s shardService) ReparentEmergency(ctx context.Context, req *connect.Reques
 	if err != nil {
 		return nil, err
 	}
-	rec, steps, err := s.reparent(ctx, rec, wish{
+	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
 		kind: reparent.Emergency, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), force: m.GetForce(),
-		title: "another primary for %s instead of one that is lost",
+		title: "emergency reparent of %s",
 	})
 	if err != nil {
 		return nil, err
@@ -80,65 +80,64 @@ func (s shardService) ReparentEmergency(ctx context.Context, req *connect.Reques
 	return connect.NewResponse(&controlv1.ReparentEmergencyResponse{Shard: rec, Steps: steps}), nil
 }
 
-// wish is a reparent that a person wants.
-type wish struct {
+// reparentRequest describes a reparent requested by an operator.
+type reparentRequest struct {
 	kind, primary string
-	// title has a place for KEYSPACE/SHARD.
+	// title is a format string with one %s for KEYSPACE/SHARD.
 	title         string
 	timeout       *durationpb.Duration
 	dryRun, force bool
 }
 
-// reparent begins the workflow of a wish and follows it to its end. It goes on if the caller goes away. An error carries the
-// steps that were taken as details.
-func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, want wish) (*topov1.Shard, []*controlv1.Step, error) {
+// reparent starts a reparent workflow and waits for it to finish. The workflow continues if the caller disconnects. An error carries the performed steps as details.
+func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, params reparentRequest) (*topov1.Shard, []*controlv1.Step, error) {
 	keyspace, shard := rec.GetKeyspace(), rec.GetName()
-	if want.primary != "" {
-		if _, _, err := topo.ParseAlias(want.primary); err != nil {
+	if params.primary != "" {
+		if _, _, err := topo.ParseAlias(params.primary); err != nil {
 			return nil, nil, err
 		}
 	}
-	limit := reparent.DefaultLimit
-	if want.timeout != nil {
-		limit = want.timeout.AsDuration()
+	limit := reparent.DefaultTimeout
+	if params.timeout != nil {
+		limit = params.timeout.AsDuration()
 	}
 	now, path := time.Now(), keyspace+"/"+shard
 	spec := &orchv1.RecoverySpec{
-		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &want.force, Timeout: durationpb.New(limit),
+		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force, Timeout: durationpb.New(limit),
 	}
-	if want.primary != "" {
-		spec.NewPrimary = &want.primary
+	if params.primary != "" {
+		spec.NewPrimary = &params.primary
 	}
 	req := run.Request{
-		ID: run.NewID(keyspace, strings.ReplaceAll(want.kind, "_", "-"), now), Kind: want.kind, Title: fmt.Sprintf(want.title, path),
-		Spec: spec, Claims: []string{ledger.Claim(keyspace, shard)}, By: "a person",
+		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind, Title: fmt.Sprintf(params.title, path),
+		Spec: spec, Claims: []string{ledger.ShardClaim(keyspace, shard)}, By: "an operator",
 	}
-	if want.dryRun {
+	if params.dryRun {
 		list, err := s.Workflows.DryRun(ctx, req)
-		return rec, steps(list), withSteps(err, steps(list))
+		return rec, apiSteps(list), withSteps(err, apiSteps(list))
 	}
 	w, err := s.Workflows.Begin(ctx, req)
 	if err != nil {
 		return nil, nil, err
 	}
-	patience, cancel := context.WithTimeout(ctx, limit+reparentGrace)
+	waitCtx, cancel := context.WithTimeout(ctx, limit+reparentGrace)
 	defer cancel()
-	w, err = s.Workflows.Journal().Follow(patience, w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err = s.Workflows.Journal().Follow(waitCtx, w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	if err == nil {
 		err = reparentError(w)
 	}
-	did := steps(w.GetOperation().GetSteps())
+	performed := apiSteps(w.GetOperation().GetSteps())
 	if err != nil {
-		return nil, did, withSteps(err, did)
+		return nil, performed, withSteps(err, performed)
 	}
 	rec, _, err = s.Topo.Shard(ctx, keyspace, shard)
-	return rec, did, err
+	return rec, performed, err
 }
 
-// reparentError says why a reparent did not come to its end as wanted.
+// reparentError returns the reason why a reparent did not succeed, or nil if it did.
 func reparentError(w *workflowv1.Workflow) error {
 	op, facts := w.GetOperation(), workflow.Facts(w.GetFacts())
-	if why, known := facts.Text(recovery.Unopened); known && w.GetState() == workflowv1.State_STATE_DONE {
+	if why, known := facts.Text(recovery.FactNotWritable); known && w.GetState() == workflowv1.State_STATE_DONE {
 		return connect.NewError(connect.CodeUnavailable, errors.New(why))
 	}
 	switch w.GetState() {
@@ -146,13 +145,13 @@ func reparentError(w *workflowv1.Workflow) error {
 		return nil
 	case workflowv1.State_STATE_FAILED:
 	default:
-		return errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "see pelorus workflow show "+w.GetId())
+		return errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "see pelorus workflow show "+w.GetId())
 	}
-	remains := "nothing was changed"
+	outcome := "nothing was changed"
 	if workflow.Changed(op) {
-		remains = "what it had done was taken back"
+		outcome = "its changes were rolled back"
 	}
-	why := fmt.Errorf("%s (workflow %s; %s)", op.GetError(), w.GetId(), remains)
+	why := fmt.Errorf("%s (workflow %s; %s)", op.GetError(), w.GetId(), outcome)
 	code, known := facts.Number(reparent.ErrorCode)
 	switch info, registered := errcode.Lookup(errcode.Code(code)); {
 	case known && registered:
@@ -163,13 +162,13 @@ func reparentError(w *workflowv1.Workflow) error {
 	return why
 }
 
-// withSteps lets an error carry the steps that were taken.
-func withSteps(err error, did []*controlv1.Step) error {
+// withSteps attaches the performed steps to err as error details.
+func withSteps(err error, performed []*controlv1.Step) error {
 	if err == nil {
 		return nil
 	}
-	out := connect.NewError(apierror.Code(err), err)
-	for _, step := range did {
+	out := connect.NewError(apierror.APICode(err), err)
+	for _, step := range performed {
 		if d, detailErr := connect.NewErrorDetail(step); detailErr == nil {
 			out.AddDetail(d)
 		}
@@ -177,12 +176,12 @@ func withSteps(err error, did []*controlv1.Step) error {
 	return out
 }
 
-// steps is what was done to single targets, in order; of a step that did nothing to any, what it is about.
-func steps(in []*workflowv1.Step) []*controlv1.Step {
+// apiSteps flattens workflow steps into one entry per target, in order. A step without targets yields one entry with its description.
+func apiSteps(in []*workflowv1.Step) []*controlv1.Step {
 	var out []*controlv1.Step
 	for _, step := range in {
 		if step.GetAttempts() == 0 && len(step.GetParts()) == 0 {
-			continue // it was not come to
+			continue // never reached
 		}
 		for _, p := range step.GetParts() {
 			out = append(out, &controlv1.Step{

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	// maxStatements bounds one schema change.
+	// maxStatements limits the number of statements in a schema change.
 	maxStatements = 1000
-	// maxParallelShards bounds how many shards are changed at a time.
+	// maxParallelShards limits how many shards are changed concurrently.
 	maxParallelShards = 32
-	// agentTimeout bounds a short question to an agent.
+	// agentTimeout is the timeout for short agent RPCs.
 	agentTimeout = 5 * time.Second
 )
 
@@ -53,15 +53,14 @@ func (s keyspaceService) GetSchema(ctx context.Context, req *connect.Request[con
 	}), nil
 }
 
-// primary is a shard with the tablet that reigns in it.
-type primary struct {
+// shardPrimary pairs a shard with its primary tablet.
+type shardPrimary struct {
 	shard  string
 	tablet *topov1.Tablet
 }
 
-// primaries returns the primary of each shard, or of those in only; a shard without one is an error. Those that only follow others are left out unless they are named: their tables
-// change by their streams, at the right place among the rows.
-func (s *Server) primaries(ctx context.Context, keyspace string, only []string) ([]primary, error) {
+// primaries returns the primary of each shard, or of the shards in only. A shard without a primary is an error. Shards fed by a reshard stream are skipped unless named, because the stream must apply DDL in order with the row changes.
+func (s *Server) primaries(ctx context.Context, keyspace string, only []string) ([]shardPrimary, error) {
 	shards, err := s.Topo.Shards(ctx, keyspace)
 	if err != nil {
 		return nil, err
@@ -70,9 +69,9 @@ func (s *Server) primaries(ctx context.Context, keyspace string, only []string) 
 	if err != nil {
 		return nil, err
 	}
-	var out []primary
+	var out []shardPrimary
 	for _, rec := range shards {
-		if !slices.Contains(only, rec.GetName()) && (len(only) > 0 || move.Follows(moving, keyspace, rec.GetName())) {
+		if !slices.Contains(only, rec.GetName()) && (len(only) > 0 || move.IsReshardTarget(moving, keyspace, rec.GetName())) {
 			continue
 		}
 		if rec.GetPrimary() == "" {
@@ -82,10 +81,10 @@ func (s *Server) primaries(ctx context.Context, keyspace string, only []string) 
 		if err != nil {
 			return nil, fmt.Errorf("primary of %s/%s: %w", keyspace, rec.GetName(), err)
 		}
-		out = append(out, primary{shard: rec.GetName(), tablet: t})
+		out = append(out, shardPrimary{shard: rec.GetName(), tablet: t})
 	}
 	for _, name := range only {
-		if !slices.ContainsFunc(out, func(p primary) bool { return p.shard == name }) {
+		if !slices.ContainsFunc(out, func(p shardPrimary) bool { return p.shard == name }) {
 			return nil, errcode.New(errcode.RecordMissing, "shard", keyspace+"/"+name)
 		}
 	}
@@ -102,7 +101,7 @@ func (s keyspaceService) ApplySchema(ctx context.Context, req *connect.Request[c
 	if err != nil {
 		return nil, err
 	}
-	statements, err := split(m.GetSql())
+	statements, err := splitStatements(m.GetSql())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
@@ -110,7 +109,7 @@ func (s keyspaceService) ApplySchema(ctx context.Context, req *connect.Request[c
 	if err != nil {
 		return nil, err
 	}
-	if err := s.allWritable(ctx, m.GetKeyspace(), primaries); err != nil {
+	if err := s.checkWritable(ctx, m.GetKeyspace(), primaries); err != nil {
 		return nil, err
 	}
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: proto.Bool(true)}
@@ -141,8 +140,8 @@ func (s keyspaceService) ApplySchema(ctx context.Context, req *connect.Request[c
 	return connect.NewResponse(resp), nil
 }
 
-// allWritable makes sure before the first statement that no shard will stay behind for a reason that can be seen.
-func (s *Server) allWritable(ctx context.Context, keyspace string, primaries []primary) error {
+// checkWritable checks before the first statement that every primary accepts writes. This avoids partial schema changes with a foreseeable cause.
+func (s *Server) checkWritable(ctx context.Context, keyspace string, primaries []shardPrimary) error {
 	errs := make([]error, len(primaries))
 	var wg sync.WaitGroup
 	for i, p := range primaries {
@@ -151,14 +150,14 @@ func (s *Server) allWritable(ctx context.Context, keyspace string, primaries []p
 			defer cancel()
 			path := keyspace + "/" + p.shard
 			resp, err := s.Agents.Agent(p.tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			server := resp0(resp).GetServer()
+			server := statusOrNil(resp).GetServer()
 			switch {
 			case err != nil:
-				errs[i] = errcode.Wrap(errcode.EvidenceMissing, err, "whether the primary of "+path+" takes writes")
+				errs[i] = errcode.Wrap(errcode.EvidenceMissing, err, "whether the primary of "+path+" accepts writes")
 			case server == nil || server.Responding == nil || server.ReadOnly == nil:
-				errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" takes writes")
+				errs[i] = errcode.New(errcode.EvidenceMissing, "whether the primary of "+path+" accepts writes")
 			case !server.GetResponding() || server.GetReadOnly():
-				errs[i] = refused(fmt.Sprintf("the primary %s of %s does not take writes", p.tablet.GetAlias(), path))
+				errs[i] = refused(fmt.Sprintf("primary %s of %s does not accept writes", p.tablet.GetAlias(), path))
 			}
 		})
 	}
@@ -166,16 +165,16 @@ func (s *Server) allWritable(ctx context.Context, keyspace string, primaries []p
 	return errors.Join(errs...)
 }
 
-// resp0 is the status of an answer that may be nil.
-func resp0(resp *connect.Response[tabletv1.GetFullStatusResponse]) *tabletv1.FullStatus {
+// statusOrNil returns the status in resp, which may be nil.
+func statusOrNil(resp *connect.Response[tabletv1.GetFullStatusResponse]) *tabletv1.FullStatus {
 	if resp == nil {
 		return nil
 	}
 	return resp.Msg.GetStatus()
 }
 
-// applyTo runs the statements on one primary until one fails.
-func (s *Server) applyTo(ctx context.Context, p primary, database string, statements []string) *controlv1.ShardSchemaResult {
+// applyTo runs the statements on one primary and stops at the first error.
+func (s *Server) applyTo(ctx context.Context, p shardPrimary, database string, statements []string) *controlv1.ShardSchemaResult {
 	began := time.Now()
 	out := &controlv1.ShardSchemaResult{Shard: &p.shard, Tablet: p.tablet.Alias, StatementsDone: proto.Uint32(0)}
 	agent := s.Agents.Agent(p.tablet)
@@ -190,8 +189,8 @@ func (s *Server) applyTo(ctx context.Context, p primary, database string, statem
 	return out
 }
 
-// split cuts a text into its statements; empty ones and those of comments alone are left out.
-func split(text string) ([]string, error) {
+// splitStatements splits text into statements, dropping those that are empty or contain only comments.
+func splitStatements(text string) ([]string, error) {
 	var out []string
 	src := []byte(text)
 	for len(src) > 0 {
@@ -208,10 +207,10 @@ func split(text string) ([]string, error) {
 		src = src[rest:]
 	}
 	if len(out) == 0 {
-		return nil, errors.New("there is no statement")
+		return nil, errors.New("no SQL statements given")
 	}
 	if len(out) > maxStatements {
-		return nil, fmt.Errorf("%d statements, at most %d at a time", len(out), maxStatements)
+		return nil, fmt.Errorf("%d statements exceed the limit of %d per request", len(out), maxStatements)
 	}
 	return out, nil
 }

@@ -29,49 +29,48 @@ import (
 )
 
 const (
-	// maxRequest bounds a request: a vschema is at most a topology record of 1 MiB, a schema file may be longer.
-	maxRequest = 16 << 20
-	// maxCall bounds one call, so that a client which went away cannot keep work alive: a schema change may take long.
-	maxCall = 30 * time.Minute
-	// topoTime bounds calls that only read the topology: an election of etcd takes 3 s, a long list a few more. Who waits for longer waits
-	// for a quorum that is lost.
-	topoTime = 8 * time.Second
-	// lookTimeout bounds looking into the topology for /healthz.
-	lookTimeout = time.Second
-	// followTimeout is how long a replica may take to have what its primary has now.
-	followTimeout = 3 * time.Second
+	// maxRequestBytes limits the request size. A vschema fits in a 1 MiB topology record, but a schema file can be larger.
+	maxRequestBytes = 16 << 20
+	// callTimeout limits every call, so that a vanished client cannot keep work running. It is long because of schema changes.
+	callTimeout = 30 * time.Minute
+	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long listing a few more. A longer wait means that etcd has lost quorum.
+	topoTimeout = 8 * time.Second
+	// probeTimeout limits quick checks, such as the topology read for /healthz.
+	probeTimeout = time.Second
+	// catchUpTimeout is how long a replica may take to reach the primary's current position.
+	catchUpTimeout = 3 * time.Second
 )
 
-// Parts is what a Server is made of.
+// Parts holds the dependencies of a Server.
 type Parts struct {
 	Topo   *topo.Topo
 	Fleet  *fleet.Fleet
 	Agents *fleet.Dialer
-	// Workflows must know the kinds of package reparent.
+	// Workflows must have the workflow kinds of package reparent registered.
 	Workflows *run.Runner
-	// Streams is the account of streams.
+	// Streams is the MySQL account used by streams.
 	Streams credentials.Login
 	// Hooks and Orchestrator may be nil.
 	Hooks        *hooks.Hooks
-	Orchestrator *loop.Loop
-	// Name is this node's, for those who wait for its locks.
+	Orchestrator *loop.Orchestrator
+	// Name identifies this node as a lock holder.
 	Name string
 	Log  *slog.Logger
-	// Token is the secret of callers; empty means that none is needed.
+	// Token is the secret that callers must present. An empty token disables authentication.
 	Token string
 }
 
-// Server answers the API.
+// Server implements the control API.
 type Server struct {
 	Parts
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
 }
 
-// New makes a server.
+// New creates a Server.
 func New(parts Parts) *Server {
 	s := &Server{Parts: parts, registry: obs.NewRegistry("control"), calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "pelorus_control_call_seconds", Help: "Calls of the control API by procedure and code.",
+		Name: "pelorus_control_call_seconds", Help: "Duration of control API calls in seconds, by procedure and status code.",
 		Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
 	}, []string{"procedure", "code"})}
 	s.registry.MustRegister(s.calls, newShardCollector(s))
@@ -87,44 +86,44 @@ func New(parts Parts) *Server {
 // Handler serves the API, the web page, /healthz and /metrics.
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
-	opts := []connect.HandlerOption{connect.WithInterceptors(s.interceptor()), connect.WithReadMaxBytes(maxRequest)}
-	mount := func(path string, h http.Handler) { mux.Handle(path, s.authorised(h)) }
+	opts := []connect.HandlerOption{connect.WithInterceptors(s.interceptor()), connect.WithReadMaxBytes(maxRequestBytes)}
+	mount := func(path string, h http.Handler) { mux.Handle(path, s.requireToken(h)) }
 	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
 	mount(controlv1connect.NewKeyspaceServiceHandler(keyspaceService{s}, opts...))
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
 	mount(controlv1connect.NewFleetServiceHandler(fleetService{s}, opts...))
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
-	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestration(), opts...))
-	mount(controlv1connect.NewReshardServiceHandler(resharding.Service{Rows: moves.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: steps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
-	mount("GET /{$}", web.Page(s.page))
+	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
+	mount(controlv1connect.NewReshardServiceHandler(resharding.ReshardService{Migrate: moves.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
+	mount("GET /{$}", web.Page(s.pageData))
 	return mux
 }
 
-// orchestration answers what is about the orchestrator.
-func (s *Server) orchestration() orchestration.Service {
-	out := orchestration.Service{Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces, Now: time.Now, Log: s.Log}
+// orchestratorService returns the handler for OrchestratorService.
+func (s *Server) orchestratorService() orchestration.OrchestratorService {
+	out := orchestration.OrchestratorService{Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces, Now: time.Now, Log: s.Log}
 	if s.Orchestrator != nil {
-		out.Looks = s.Orchestrator
+		out.Analyses = s.Orchestrator
 	}
 	return out
 }
 
-// ready says whether the node can do its job: it has read the topology and reaches it now.
+// ready returns nil if the node has loaded the topology and can currently reach etcd.
 func (s *Server) ready(ctx context.Context) error {
 	select {
 	case <-s.Fleet.Listed():
 	default:
 		return errors.New("the topology has not been read yet")
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	_, err := s.Topo.Keyspaces(ctx)
 	return err
 }
 
-// authorised lets a request through that carries the token: as bearer token, or as password for browsers.
-func (s *Server) authorised(h http.Handler) http.Handler {
+// requireToken rejects requests without the token. The token is accepted as a bearer token or, for browsers, as the basic auth password.
+func (s *Server) requireToken(h http.Handler) http.Handler {
 	if s.Token == "" {
 		return h
 	}
@@ -135,36 +134,36 @@ func (s *Server) authorised(h http.Handler) http.Handler {
 		}
 		if subtle.ConstantTimeCompare([]byte(given), []byte(s.Token)) != 1 {
 			w.Header().Set("WWW-Authenticate", `Basic realm="pelorus"`)
-			http.Error(w, "the token is missing or wrong", http.StatusUnauthorized)
+			http.Error(w, "missing or invalid token", http.StatusUnauthorized)
 			return
 		}
 		h.ServeHTTP(w, r)
 	})
 }
 
-// interceptor bounds each call, turns errors into the API's codes, counts and logs.
+// interceptor applies a timeout to each call, maps errors to API codes, records metrics and logs the call.
 func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			procedure, limit := req.Spec().Procedure, maxCall
-			if readsTopology(procedure) {
-				limit = topoTime
+			procedure, limit := req.Spec().Procedure, callTimeout
+			if readsOnlyTopology(procedure) {
+				limit = topoTimeout
 			}
 			ctx, cancel := context.WithTimeout(ctx, limit)
 			defer cancel()
 			began := time.Now()
 			resp, err := next(ctx, req)
-			if _, coded := errcode.Of(err); err != nil && !coded && limit == topoTime && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			if _, coded := errcode.Of(err); err != nil && !coded && limit == topoTimeout && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				err = errcode.Wrap(errcode.TopoUnreachable, err)
 			}
 			code := "ok"
 			if err != nil {
-				err = apierror.Of(err)
+				err = apierror.APIError(err)
 				code = connect.CodeOf(err).String()
 			}
 			s.calls.WithLabelValues(procedure, code).Observe(time.Since(began).Seconds())
 			level := slog.LevelInfo
-			if reads(procedure) && err == nil {
+			if isReadOnly(procedure) && err == nil {
 				level = slog.LevelDebug
 			}
 			s.Log.Log(ctx, level, "call", "procedure", procedure, "code", code, "peer", req.Peer().Addr,
@@ -174,8 +173,8 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 	}
 }
 
-// readsTopology says whether a procedure reads the topology, or what this node has read of it, and asks nobody else.
-func readsTopology(procedure string) bool {
+// readsOnlyTopology reports whether a procedure only reads the topology or this node's cache of it.
+func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards", "GetShard", "ListTablets", "GetTablet",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
@@ -184,11 +183,11 @@ func readsTopology(procedure string) bool {
 	return false
 }
 
-// reads says whether a procedure changes nothing.
-func reads(procedure string) bool {
+// isReadOnly reports whether a procedure changes no state.
+func isReadOnly(procedure string) bool {
 	name := procedure[strings.LastIndexByte(procedure, '/')+1:]
 	return strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") || strings.HasPrefix(name, "Run")
 }
 
-// refused is an error about the state of the cluster.
+// refused returns an error for a request that the cluster's current state does not allow.
 func refused(reason string) error { return errcode.New(errcode.RefusedByState, reason) }

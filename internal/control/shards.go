@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	// lockTTL is how long a shard stays locked if this node dies; lockWait how long to wait for another's lock.
+	// lockTTL is how long a shard stays locked if this node dies. lockWait is how long to wait for a lock that is already held.
 	lockTTL  = 5 * time.Second
 	lockWait = 10 * time.Second
 )
 
-// shardService answers ShardService.
+// shardService implements ShardService.
 type shardService struct{ *Server }
 
 // CreateShard implements the API.
@@ -38,7 +38,7 @@ func (s shardService) CreateShard(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.CreateShardResponse{Shard: rec}), nil
 }
 
-// createShard makes a shard. It serves if asked to, or if nothing was asked and its range is free.
+// createShard creates a shard. If serving is nil, the shard serves unless it overlaps a serving shard.
 func (s *Server) createShard(ctx context.Context, keyspace, name string, serving *bool, ifNotExists bool) (*topov1.Shard, error) {
 	if err := topo.ValidateShardName(name); err != nil {
 		return nil, err
@@ -72,7 +72,7 @@ func (s *Server) createShard(ctx context.Context, keyspace, name string, serving
 	return rec, nil
 }
 
-// servingOverlap names a serving shard other than name that has keyspace ids in common with it.
+// servingOverlap returns another serving shard whose key range overlaps name, or "" if there is none.
 func servingOverlap(shards []*topov1.Shard, name string) string {
 	for _, s := range shards {
 		if s.GetServing() && s.GetName() != name && topo.ShardsOverlap(s.GetName(), name) {
@@ -104,7 +104,7 @@ func (s shardService) ListShards(ctx context.Context, req *connect.Request[contr
 	return connect.NewResponse(resp), nil
 }
 
-// shardRecord reads a record by names that came from outside.
+// shardRecord validates user-supplied names and reads the shard record.
 func (s *Server) shardRecord(ctx context.Context, keyspace, name string) (*topov1.Shard, error) {
 	if err := topo.ValidateKeyspaceName(keyspace); err != nil {
 		return nil, err
@@ -136,13 +136,13 @@ func (s shardService) GetShard(ctx context.Context, req *connect.Request[control
 func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[controlv1.UpdateShardRequest]) (*connect.Response[controlv1.UpdateShardResponse], error) {
 	m := req.Msg
 	if m.Serving == nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: say whether the shard serves"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: specify whether the shard is serving"))
 	}
 	if _, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName()); err != nil {
 		return nil, err
 	}
 	var out *topov1.Shard
-	err := s.locked(ctx, m.GetKeyspace(), m.GetName(), func(ctx context.Context) error {
+	err := s.withShardLock(ctx, m.GetKeyspace(), m.GetName(), func(ctx context.Context) error {
 		shards, err := s.Topo.Shards(ctx, m.GetKeyspace())
 		if err != nil {
 			return err
@@ -150,14 +150,14 @@ func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[cont
 		if overlap := servingOverlap(shards, m.GetName()); m.GetServing() && overlap != "" {
 			return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), m.GetName()+" and "+overlap)
 		}
-		if mover, err := s.Topo.Claimant(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
+		if workflowID, err := s.Topo.ClaimHolder(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
 			return err
-		} else if mover != "" && !m.GetForce() {
-			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(), "workflow "+mover+" moves its rows, and says who serves them: cancel it or complete it first")
+		} else if workflowID != "" && !m.GetForce() {
+			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(), "workflow "+workflowID+" is moving its rows and controls its serving state; cancel or complete the workflow first")
 		}
 		return s.Topo.UpdateShard(ctx, m.GetKeyspace(), m.GetName(), func(rec *topov1.Shard) error {
 			if rec.GetServing() && !m.GetServing() && !m.GetForce() {
-				return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), "nobody would serve "+m.GetName()+"; --force does it all the same")
+				return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), "no shard would serve "+m.GetName()+"; use --force to proceed anyway")
 			}
 			rec.Serving, rec.Reads, out = m.Serving, nil, rec
 			return nil
@@ -169,8 +169,8 @@ func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.UpdateShardResponse{Shard: out}), nil
 }
 
-// locked runs fn while holding the shard's lock; its context ends with the lock.
-func (s *Server) locked(ctx context.Context, keyspace, shard string, fn func(context.Context) error) error {
+// withShardLock runs fn while holding the shard lock. The context passed to fn is canceled if the lock is lost.
+func (s *Server) withShardLock(ctx context.Context, keyspace, shard string, fn func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
 	lock, err := s.Topo.Lock(wait, topo.ShardLock(keyspace, shard), s.Name, lockTTL)
@@ -178,9 +178,9 @@ func (s *Server) locked(ctx context.Context, keyspace, shard string, fn func(con
 		return err
 	}
 	defer lock.Unlock()
-	held, done := lock.Context(ctx)
+	lockCtx, done := lock.Context(ctx)
 	defer done()
-	return fn(held)
+	return fn(lockCtx)
 }
 
 // DeleteShard implements the API.
@@ -195,19 +195,19 @@ func (s shardService) DeleteShard(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.DeleteShardResponse{}), nil
 }
 
-// deletion is a shard's record as it was found fit to be deleted.
-type deletion struct {
+// shardDeletion holds the records of a shard as they were when checkDeletable approved them.
+type shardDeletion struct {
 	rec     *topov1.Shard
 	rev     int64
 	tablets []*topov1.Tablet
 }
 
-// deleteShards deletes the records of shards of one keyspace. It looks at all of them first, and holds all their locks: if one is refused, all stay.
+// deleteShards deletes shard records of one keyspace. It locks and checks all shards first, so nothing is deleted if any check fails.
 func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recursive, force bool) error {
-	return s.allLocked(ctx, shards, func(ctx context.Context) error {
-		var all []deletion
+	return s.withShardLocks(ctx, shards, func(ctx context.Context) error {
+		var all []shardDeletion
 		for _, rec := range shards {
-			d, err := s.deletable(ctx, rec.GetKeyspace(), rec.GetName(), recursive, force)
+			d, err := s.checkDeletable(ctx, rec.GetKeyspace(), rec.GetName(), recursive, force)
 			if err != nil {
 				return err
 			}
@@ -220,7 +220,7 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 				}
 			}
 			keyspace, name := d.rec.GetKeyspace(), d.rec.GetName()
-			if err := errors.Join(s.Topo.DeleteShard(ctx, keyspace, name, d.rev), s.Topo.SettleDebts(ctx, keyspace, name)); err != nil {
+			if err := errors.Join(s.Topo.DeleteShard(ctx, keyspace, name, d.rev), s.Topo.RemovePendingCleanups(ctx, keyspace, name)); err != nil {
 				return err
 			}
 		}
@@ -228,39 +228,39 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 	})
 }
 
-// allLocked is locked for several shards, in the order in which they are given.
-func (s *Server) allLocked(ctx context.Context, shards []*topov1.Shard, fn func(context.Context) error) error {
+// withShardLocks is like withShardLock for several shards. It locks them in the given order.
+func (s *Server) withShardLocks(ctx context.Context, shards []*topov1.Shard, fn func(context.Context) error) error {
 	if len(shards) == 0 {
 		return fn(ctx)
 	}
-	return s.locked(ctx, shards[0].GetKeyspace(), shards[0].GetName(), func(ctx context.Context) error { return s.allLocked(ctx, shards[1:], fn) })
+	return s.withShardLock(ctx, shards[0].GetKeyspace(), shards[0].GetName(), func(ctx context.Context) error { return s.withShardLocks(ctx, shards[1:], fn) })
 }
 
-// deletable refuses to delete what is in use.
-func (s *Server) deletable(ctx context.Context, keyspace, name string, recursive, force bool) (deletion, error) {
-	refuse := func(why string) (deletion, error) {
-		return deletion{}, errcode.New(errcode.RecordInUse, "shard", keyspace+"/"+name, why)
+// checkDeletable returns the records to delete, or an error if the shard is in use.
+func (s *Server) checkDeletable(ctx context.Context, keyspace, name string, recursive, force bool) (shardDeletion, error) {
+	refuse := func(why string) (shardDeletion, error) {
+		return shardDeletion{}, errcode.New(errcode.RecordInUse, "shard", keyspace+"/"+name, why)
 	}
 	rec, rev, err := s.Topo.Shard(ctx, keyspace, name)
 	if err != nil {
-		return deletion{}, err
+		return shardDeletion{}, err
 	}
 	if rec.GetServing() && rec.GetTerm() > 0 && !force {
-		return refuse("it serves; --force deletes its record all the same")
+		return refuse("it is serving; use --force to delete it anyway")
 	}
-	mover, err := s.Topo.Claimant(ctx, topo.RowsClaim(keyspace, name))
+	workflowID, err := s.Topo.ClaimHolder(ctx, topo.RowsClaim(keyspace, name))
 	if err != nil {
-		return deletion{}, err
+		return shardDeletion{}, err
 	}
-	if mover != "" {
-		return refuse("workflow " + mover + " moves its rows: cancel it or complete it first")
+	if workflowID != "" {
+		return refuse("workflow " + workflowID + " is moving its rows; cancel or complete the workflow first")
 	}
 	tablets, err := s.Topo.Tablets(ctx, keyspace, name)
 	if err != nil {
-		return deletion{}, err
+		return shardDeletion{}, err
 	}
 	if len(tablets) > 0 && !recursive {
 		return refuse(fmt.Sprintf("%d tablets; --recursive deletes their records too", len(tablets)))
 	}
-	return deletion{rec: rec, rev: rev, tablets: tablets}, nil
+	return shardDeletion{rec: rec, rev: rev, tablets: tablets}, nil
 }

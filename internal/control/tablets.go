@@ -21,10 +21,10 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// serverTimeout bounds starting and stopping a server: recovery after a crash may take minutes.
+// serverTimeout limits starting and stopping a server. Crash recovery may take minutes.
 const serverTimeout = 10 * time.Minute
 
-// fleetService answers FleetService.
+// fleetService implements FleetService.
 type fleetService struct{ *Server }
 
 // ListTablets implements the API.
@@ -55,7 +55,7 @@ func (s fleetService) ListTablets(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(resp), nil
 }
 
-// shardOf reads the record of a tablet's shard once per answer; nil if there is none.
+// shardOf returns the record of a tablet's shard, or nil if there is none. It caches results in known.
 func (s *Server) shardOf(ctx context.Context, known map[string]*topov1.Shard, t *topov1.Tablet) *topov1.Shard {
 	path := t.GetKeyspace() + "/" + t.GetShard()
 	if rec, ok := known[path]; ok {
@@ -69,12 +69,12 @@ func (s *Server) shardOf(ctx context.Context, known map[string]*topov1.Shard, t 
 	return rec
 }
 
-// tabletStatus puts record, report and summary together.
+// tabletStatus combines a tablet's record, last report and health summary.
 func (s *Server) tabletStatus(t *topov1.Tablet, shard *topov1.Shard) *controlv1.TabletStatus {
 	o, now := s.Fleet.Observe(t), time.Now()
 	sum := evidence.TabletHealth(o, shard, now)
 	out := &controlv1.TabletStatus{
-		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: health(sum.Health), Reasons: sum.Reasons,
+		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health), Reasons: sum.Reasons,
 	}
 	if o.Status != nil {
 		out.ReceivedAt = timestamppb.New(o.ReceivedAt)
@@ -85,7 +85,7 @@ func (s *Server) tabletStatus(t *topov1.Tablet, shard *topov1.Shard) *controlv1.
 	return out
 }
 
-func health(h evidence.Health) *controlv1.Health {
+func healthToProto(h evidence.Health) *controlv1.Health {
 	switch h {
 	case evidence.OK:
 		return controlv1.Health_HEALTH_OK.Enum()
@@ -97,7 +97,7 @@ func health(h evidence.Health) *controlv1.Health {
 	return controlv1.Health_HEALTH_UNKNOWN.Enum()
 }
 
-// tablet reads a record by an alias that came from outside, and the record of its shard, which may be nil.
+// tablet reads the tablet record for a user-supplied alias, and its shard record, which may be nil.
 func (s *Server) tablet(ctx context.Context, alias string) (*topov1.Tablet, *topov1.Shard, error) {
 	rec, _, err := s.Topo.TabletByAlias(ctx, alias)
 	if errors.Is(err, topo.ErrNotFound) {
@@ -137,7 +137,7 @@ func (s fleetService) GetTabletStatus(ctx context.Context, req *connect.Request[
 	return connect.NewResponse(&controlv1.GetTabletStatusResponse{Status: resp.Msg.GetStatus()}), nil
 }
 
-// agentError names the agent that did not answer; what an agent itself refuses stays as it is.
+// agentError adds the tablet alias to an RPC error. Connection failures and timeouts become AgentUnreachable; the agent's own errors keep their code.
 func agentError(t *topov1.Tablet, err error) error {
 	if code := connect.CodeOf(err); code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
 		return errcode.Wrap(errcode.AgentUnreachable, err, t.GetAlias(), fmt.Sprintf("%s:%d", t.GetHost(), t.GetAgentPort()))
@@ -145,13 +145,13 @@ func agentError(t *topov1.Tablet, err error) error {
 	return fmt.Errorf("agent of %s: %w", t.GetAlias(), err)
 }
 
-// SetTabletType implements the API. The agent and the gateways follow the record.
+// SetTabletType implements the API. It only updates the tablet record, which the agent and the gateways watch.
 func (s fleetService) SetTabletType(ctx context.Context, req *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error) {
 	m := req.Msg
 	switch m.GetType() {
 	case topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_SPARE, topov1.TabletType_TABLET_TYPE_DRAINED:
 	case topov1.TabletType_TABLET_TYPE_PRIMARY:
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a tablet becomes primary by \"reparent planned\" only"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("cannot set the type to primary; use \"pelorus reparent planned\""))
 	default:
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("type must be replica, rdonly, spare or drained"))
 	}
@@ -160,8 +160,8 @@ func (s fleetService) SetTabletType(ctx context.Context, req *connect.Request[co
 		return nil, err
 	}
 	var out *topov1.Tablet
-	err = s.locked(ctx, rec.GetKeyspace(), rec.GetShard(), func(ctx context.Context) error {
-		if err := s.mayRetype(ctx, rec, m.GetType()); err != nil {
+	err = s.withShardLock(ctx, rec.GetKeyspace(), rec.GetShard(), func(ctx context.Context) error {
+		if err := s.checkTypeChange(ctx, rec, m.GetType()); err != nil {
 			return err
 		}
 		return s.Topo.UpdateTablet(ctx, m.GetAlias(), func(rec *topov1.Tablet) error {
@@ -176,8 +176,8 @@ func (s fleetService) SetTabletType(ctx context.Context, req *connect.Request[co
 	return connect.NewResponse(&controlv1.SetTabletTypeResponse{Tablet: out}), nil
 }
 
-// mayRetype refuses to take the reign or the last acknowledgement away by a change of type. It reads anew, under the lock.
-func (s *Server) mayRetype(ctx context.Context, t *topov1.Tablet, to topov1.TabletType) error {
+// checkTypeChange rejects a type change of the primary, or one that would leave no replica to send semi-sync ACKs. The caller holds the shard lock, so the records are read again here.
+func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov1.TabletType) error {
 	shard, _, err := s.Topo.Shard(ctx, t.GetKeyspace(), t.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil
@@ -196,7 +196,7 @@ func (s *Server) mayRetype(ctx context.Context, t *topov1.Tablet, to topov1.Tabl
 		return nil
 	}
 	if !durability.Acknowledges(&topov1.Tablet{Type: &to}) {
-		if err := s.witness(ctx, t); err != nil {
+		if err := s.checkReplicaRemovable(ctx, t); err != nil {
 			return err
 		}
 	}
@@ -214,19 +214,19 @@ func (s *Server) mayRetype(ctx context.Context, t *topov1.Tablet, to topov1.Tabl
 	if len(durability.Ackers(ks, records, shard.GetPrimary())) >= durability.Acks {
 		return nil
 	}
-	// Where the record says nothing it depends on what the primary does; one that says nothing either may wait.
-	if asked := ks.GetDurability() != topov1.Durability_DURABILITY_UNSPECIFIED; asked || recovery.CommitsWait(ks, s.askNow(ctx, records[shard.GetPrimary()])) {
-		return refused(fmt.Sprintf("nobody would acknowledge the commits of %s/%s any more; change the keyspace's durability first", t.GetKeyspace(), t.GetShard()))
+	// Without an explicit durability policy, ask the primary whether its commits wait for ACKs. If it does not report this, assume that they do.
+	if explicit := ks.GetDurability() != topov1.Durability_DURABILITY_UNSPECIFIED; explicit || recovery.CommitsWait(ks, s.fetchStatus(ctx, records[shard.GetPrimary()])) {
+		return refused(fmt.Sprintf("no replica would be left to acknowledge commits on %s/%s; change the keyspace's durability first", t.GetKeyspace(), t.GetShard()))
 	}
 	return nil
 }
 
-// askNow is what a tablet's agent says at this moment; nil if it does not answer.
-func (s *Server) askNow(ctx context.Context, t *topov1.Tablet) *tabletv1.FullStatus {
+// fetchStatus fetches the current status from a tablet's agent. It returns nil on failure.
+func (s *Server) fetchStatus(ctx context.Context, t *topov1.Tablet) *tabletv1.FullStatus {
 	if t == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	resp, err := s.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
@@ -249,7 +249,7 @@ func (s fleetService) StartTablet(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.StartTabletResponse{}), nil
 }
 
-// StopTablet implements the API. What an operator stops stays down until somebody starts it.
+// StopTablet implements the API. The server stays down until it is started explicitly.
 func (s fleetService) StopTablet(ctx context.Context, req *connect.Request[controlv1.StopTabletRequest]) (*connect.Response[controlv1.StopTabletResponse], error) {
 	m := req.Msg
 	rec, shard, err := s.tablet(ctx, m.GetAlias())
@@ -276,10 +276,10 @@ func (s fleetService) DeleteTablet(ctx context.Context, req *connect.Request[con
 		return nil, err
 	}
 	if shard.GetPrimary() == m.GetAlias() && !m.GetForce() {
-		return nil, errcode.New(errcode.RecordInUse, "tablet", m.GetAlias(), fmt.Sprintf("it is the primary of %s/%s; --force deletes its record all the same", rec.GetKeyspace(), rec.GetShard()))
+		return nil, errcode.New(errcode.RecordInUse, "tablet", m.GetAlias(), fmt.Sprintf("it is the primary of %s/%s; use --force to delete it anyway", rec.GetKeyspace(), rec.GetShard()))
 	}
 	if !m.GetForce() {
-		if err := s.witness(ctx, rec); err != nil {
+		if err := s.checkReplicaRemovable(ctx, rec); err != nil {
 			return nil, err
 		}
 	}
@@ -289,18 +289,18 @@ func (s fleetService) DeleteTablet(ctx context.Context, req *connect.Request[con
 	return connect.NewResponse(&controlv1.DeleteTabletResponse{}), nil
 }
 
-// witness refuses to forget a replica that others need the word of; while its primary serves another one gets some time to catch up.
-func (s *Server) witness(ctx context.Context, rec *topov1.Tablet) error {
-	seen, err := survey.Surveyor{Topo: s.Topo, Agents: s.Agents}.Records(ctx, rec.GetKeyspace(), rec.GetShard())
+// checkReplicaRemovable returns an error if a failover could still need this replica's position because it may be the only one with some acknowledged commits. While the primary is serving, another replica gets catchUpTimeout to catch up.
+func (s *Server) checkReplicaRemovable(ctx context.Context, rec *topov1.Tablet) error {
+	seen, err := survey.Refresher{Topo: s.Topo, Agents: s.Agents}.Records(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {
 		return err
 	}
-	seen.AskOne(ctx, lookTimeout, seen.Record.GetPrimary())
-	look := time.NewTicker(100 * time.Millisecond)
-	defer look.Stop()
-	for end := time.Now().Add(followTimeout); ; <-look.C {
-		seen.AskReplicas(ctx, lookTimeout)
-		if err := seen.Dispensable(rec.GetAlias()); err == nil || time.Now().After(end) || ctx.Err() != nil {
+	seen.PollOne(ctx, probeTimeout, seen.Record.GetPrimary())
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
+	for end := time.Now().Add(catchUpTimeout); ; <-ticker.C {
+		seen.PollReplicas(ctx, probeTimeout)
+		if err := seen.CheckRemovable(rec.GetAlias()); err == nil || time.Now().After(end) || ctx.Err() != nil {
 			return err
 		}
 	}

@@ -51,14 +51,14 @@ func (s shardService) DiscardTransaction(ctx context.Context, req *connect.Reque
 	return connect.NewResponse(&controlv1.DiscardTransactionResponse{}), nil
 }
 
-// primaryOf reads the record of the tablet that reigns over a shard.
+// primaryOf reads the tablet record of a shard's primary.
 func (s *Server) primaryOf(ctx context.Context, keyspace, shard string) (*topov1.Tablet, error) {
 	rec, err := s.shardRecord(ctx, keyspace, shard)
 	if err != nil {
 		return nil, err
 	}
 	if rec.GetPrimary() == "" {
-		return nil, refused(fmt.Sprintf("%s/%s has no primary, and only a primary knows its shard's transactions", keyspace, shard))
+		return nil, refused(fmt.Sprintf("cannot access the transactions of %s/%s: the shard has no primary", keyspace, shard))
 	}
 	tablet, _, err := s.tablet(ctx, rec.GetPrimary())
 	return tablet, err

@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// maxPassword is the longest password that MySQL's clients send whole.
+	// maxPassword is the longest password that MySQL clients send without truncation.
 	maxPassword = 256
-	// maxUserKeyspaces bounds a user's list.
+	// maxUserKeyspaces limits the length of a user's keyspace list.
 	maxUserKeyspaces = 1000
-	// setAttempts bounds how often a user is read again because somebody else changed it.
-	setAttempts = 5
+	// maxSetUserAttempts limits the attempts to update a user record that is being changed concurrently.
+	maxSetUserAttempts = 5
 )
 
-// userService answers UserService.
+// userService implements UserService.
 type userService struct{ *Server }
 
 // SetUser implements the API.
@@ -34,10 +34,10 @@ func (s userService) SetUser(ctx context.Context, req *connect.Request[controlv1
 		return nil, err
 	}
 	if len(m.GetPassword()) > maxPassword {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("the password has more than %d bytes", maxPassword))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("password exceeds %d bytes", maxPassword))
 	}
 	if len(m.GetKeyspaces().GetNames()) > maxUserKeyspaces {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("more than %d keyspaces", maxUserKeyspaces))
+		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("keyspace list exceeds %d entries", maxUserKeyspaces))
 	}
 	for _, name := range m.GetKeyspaces().GetNames() {
 		if err := topo.ValidateKeyspaceName(name); err != nil {
@@ -45,7 +45,7 @@ func (s userService) SetUser(ctx context.Context, req *connect.Request[controlv1
 		}
 	}
 	var err error
-	for range setAttempts {
+	for range maxSetUserAttempts {
 		var rec *topov1.User
 		if rec, err = s.setUser(ctx, m); err == nil {
 			return connect.NewResponse(&controlv1.SetUserResponse{User: userInfo(rec)}), nil
@@ -57,7 +57,7 @@ func (s userService) SetUser(ctx context.Context, req *connect.Request[controlv1
 	return nil, err
 }
 
-// setUser changes what the request names and keeps the rest.
+// setUser updates the fields that are set in the request and keeps the rest.
 func (s userService) setUser(ctx context.Context, m *controlv1.SetUserRequest) (*topov1.User, error) {
 	rec, rev, err := s.Topo.User(ctx, m.GetName())
 	if errors.Is(err, topo.ErrNotFound) {

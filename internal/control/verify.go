@@ -14,7 +14,7 @@ func (s keyspaceService) Verify(ctx context.Context, req *connect.Request[contro
 	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	res, err := resharding.Verify(ctx, s.Topo, s.Workflows, req.Msg)
+	res, err := resharding.StartVerify(ctx, s.Topo, s.Workflows, req.Msg)
 	if err != nil {
 		return nil, err
 	}

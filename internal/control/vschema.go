@@ -45,7 +45,7 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	text := doc.Encode()
-	before, err := vschemas.Inputs(ctx, s.Topo)
+	before, err := vschemas.VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	if err := vschemas.NewProblems(before, after, rules.GetJson(), rules.GetJson(), "keyspace "+m.GetKeyspace()+":"); err != nil {
+	if err := vschemas.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), "keyspace "+m.GetKeyspace()+":"); err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	_, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
@@ -101,19 +101,19 @@ func (s clusterService) ApplyRoutingRules(ctx context.Context, req *connect.Requ
 	if m.Revision != nil && m.GetRevision() != rev {
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the routing rules (revision %d, not %d)", rev, m.GetRevision()))
 	}
-	before, _ := vschema.ParseRules(old.GetJson()) // what can't be read leads nowhere
+	before, _ := vschema.ParseRules(old.GetJson()) // unparsable rules count as empty
 	moving, err := s.Topo.Movements(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if owner, table := tables.Owner(moving, before, rules); owner != "" {
-		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s moves table %s, and leads its statements: leave the rules for it as they are (`pelorus routing-rules show`) until it is over", owner, table))
+		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it finishes (see `pelorus routing-rules show`)", owner, table))
 	}
-	inputs, err := vschemas.Inputs(ctx, s.Topo)
+	inputs, err := vschemas.VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
-	if err := vschemas.NewProblems(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if err := vschemas.CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

@@ -11,10 +11,10 @@ import (
 	"connectrpc.com/connect"
 )
 
-// maxWatch bounds how long GetWorkflow waits for a change: proxies between end calls that are silent for a minute.
-const maxWatch = 30 * time.Second
+// maxLongPoll limits how long GetWorkflow waits for a change, because proxies drop calls that are idle for a minute.
+const maxLongPoll = 30 * time.Second
 
-// workflowService answers WorkflowService.
+// workflowService implements WorkflowService.
 type workflowService struct{ *Server }
 
 // ListWorkflows implements the API.
@@ -25,13 +25,13 @@ func (s workflowService) ListWorkflows(ctx context.Context, req *connect.Request
 		return nil, err
 	}
 	for _, w := range list {
-		shorten(w)
+		trimForList(w)
 	}
 	return connect.NewResponse(&controlv1.ListWorkflowsResponse{Workflows: list}), nil
 }
 
-// shorten leaves of a workflow what a list shows: thousand whole records might be many megabytes.
-func shorten(w *workflowv1.Workflow) {
+// trimForList clears the fields that a listing does not show. A thousand full records could take many megabytes.
+func trimForList(w *workflowv1.Workflow) {
 	w.Spec, w.Facts, w.Evidence, w.Cancelling = nil, nil, nil, nil
 	if op := w.GetOperation(); op != nil {
 		op.Args, op.Steps = nil, nil
@@ -48,11 +48,11 @@ func (s workflowService) GetWorkflow(ctx context.Context, req *connect.Request[c
 		}
 		return connect.NewResponse(&controlv1.GetWorkflowResponse{Workflow: w}), nil
 	}
-	patience, cancel := context.WithTimeout(ctx, min(m.GetWait().AsDuration(), maxWatch))
+	waitCtx, cancel := context.WithTimeout(ctx, min(m.GetWait().AsDuration(), maxLongPoll))
 	defer cancel()
 	since := m.GetChangedSince().AsTime()
-	w, err := s.Workflows.Journal().Follow(patience, m.GetId(), func(w *workflowv1.Workflow) bool { return w.GetUpdatedAt().AsTime().After(since) })
-	if err != nil && (w == nil || ctx.Err() != nil || patience.Err() == nil) {
+	w, err := s.Workflows.Journal().Follow(waitCtx, m.GetId(), func(w *workflowv1.Workflow) bool { return w.GetUpdatedAt().AsTime().After(since) })
+	if err != nil && (w == nil || ctx.Err() != nil || waitCtx.Err() == nil) {
 		return nil, err
 	}
 	return connect.NewResponse(&controlv1.GetWorkflowResponse{Workflow: w}), nil

@@ -18,26 +18,26 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// slow is a kind whose operations last until somebody stops them: "run" can be taken back, "final" cannot.
-type slow struct{}
+// blockingKind is a workflow kind whose operations block until they are stopped. "run" can be rolled back; "final" cannot.
+type blockingKind struct{}
 
-func (slow) Name() string { return "slow" }
+func (blockingKind) Name() string { return "slow" }
 
-func (slow) Operation(_ *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
+func (blockingKind) Operation(_ *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	step := run.Step{
 		Step: workflow.Step{Name: "wait", Changes: "the time"},
 		Do:   func(ctx context.Context, _ *run.Work) error { <-ctx.Done(); return context.Cause(ctx) },
 		Undo: func(context.Context, *run.Work) error { return nil },
 	}
 	if name == "final" {
-		step.NoReturn = "time does not come back"
+		step.NoReturn = "the wait cannot be undone"
 		step.Done = func(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 	}
-	return run.Operation{Steps: []run.Step{step}, WayOut: "have patience"}, nil
+	return run.Operation{Steps: []run.Step{step}, CancelHint: "wait for it"}, nil
 }
 
-// getUntil asks for the record, as a client that waits does, until it is in the state.
-func getUntil(t *testing.T, a *api, id string, want workflowv1.State) *workflowv1.Workflow {
+// awaitWorkflowState long-polls a workflow, as a client would, until it reaches the given state.
+func awaitWorkflowState(t *testing.T, a *api, id string, want workflowv1.State) *workflowv1.Workflow {
 	t.Helper()
 	w := call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &id}).GetWorkflow()
 	for range 20 {
@@ -46,7 +46,7 @@ func getUntil(t *testing.T, a *api, id string, want workflowv1.State) *workflowv
 		}
 		w = call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(5 * time.Second)}).GetWorkflow()
 	}
-	t.Fatalf("it is %s, not %s", workflow.StateWord(w.GetState()), workflow.StateWord(want))
+	t.Fatalf("state is %s, want %s", workflow.StateName(w.GetState()), workflow.StateName(want))
 	return nil
 }
 
@@ -59,8 +59,8 @@ func TestWorkflows(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	getUntil(t, a, final, workflowv1.State_STATE_RUNNING)
-	w := getUntil(t, a, id, workflowv1.State_STATE_RUNNING)
+	awaitWorkflowState(t, a, final, workflowv1.State_STATE_RUNNING)
+	w := awaitWorkflowState(t, a, id, workflowv1.State_STATE_RUNNING)
 	if len(w.GetOperation().GetSteps()) != 1 || w.GetCreatedBy() != "ann" {
 		t.Errorf("got %v", w)
 	}
@@ -69,30 +69,30 @@ func TestWorkflows(t *testing.T) {
 		t.Errorf("list %v", list)
 	}
 	if n := len(call(t, a.workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Keyspace: proto.String("other")}).GetWorkflows()); n != 0 {
-		t.Errorf("%d of another keyspace", n)
+		t.Errorf("listed %d workflows for another keyspace, want 0", n)
 	}
-	// A client that waits for a change which does not come gets the record after its patience.
+	// If nothing changes, a long poll returns the unchanged record when it times out.
 	same := call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String(id), ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(10 * time.Millisecond)})
 	if !proto.Equal(same.GetWorkflow(), w) {
 		t.Errorf("it changed to %v", same)
 	}
 	call(t, a.workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: proto.String(id)})
-	getUntil(t, a, id, workflowv1.State_STATE_PAUSED)
+	awaitWorkflowState(t, a, id, workflowv1.State_STATE_PAUSED)
 	call(t, a.workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: proto.String(id)})
-	getUntil(t, a, id, workflowv1.State_STATE_RUNNING)
+	awaitWorkflowState(t, a, id, workflowv1.State_STATE_RUNNING)
 	for range 2 {
 		call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String(id), By: proto.String("bob")})
 	}
-	getUntil(t, a, id, workflowv1.State_STATE_CANCELLED)
-	text := refuse(t, connect.CodeFailedPrecondition, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String(final)})
-	if !strings.Contains(text, "PLR2003") || !strings.Contains(text, "have patience") {
+	awaitWorkflowState(t, a, id, workflowv1.State_STATE_CANCELLED)
+	text := wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String(final)})
+	if !strings.Contains(text, "PLR2003") || !strings.Contains(text, "wait for it") {
 		t.Errorf("refused with %q", text)
 	}
-	refuse(t, connect.CodeFailedPrecondition, a.workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: proto.String(id)})
-	refuse(t, connect.CodeNotFound, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("shop.none")})
-	refuse(t, connect.CodeNotFound, a.workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: proto.String("shop.none")})
-	refuse(t, connect.CodeInvalidArgument, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("nonsense")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: proto.String(id)})
+	wantRPCError(t, connect.CodeNotFound, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("shop.none")})
+	wantRPCError(t, connect.CodeNotFound, a.workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: proto.String("shop.none")})
+	wantRPCError(t, connect.CodeInvalidArgument, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("nonsense")})
 	if n := len(call(t, a.workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Finished: proto.Bool(true)}).GetWorkflows()); n != 2 {
-		t.Errorf("%d with the one that is over, want 2", n)
+		t.Errorf("listed %d workflows including finished ones, want 2", n)
 	}
 }

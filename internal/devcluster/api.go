@@ -18,11 +18,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// callTime bounds one small request to a process of this machine.
-const callTime = 2 * time.Second
+// callTimeout limits a small request to a local process.
+const callTimeout = 2 * time.Second
 
-// api is control as devcluster uses it.
-type api struct {
+// controlClient is the subset of the control API that this package uses.
+type controlClient struct {
 	base      string
 	cluster   controlv1connect.ClusterServiceClient
 	keyspaces controlv1connect.KeyspaceServiceClient
@@ -31,72 +31,71 @@ type api struct {
 	users     controlv1connect.UserServiceClient
 }
 
-func newAPI(addr string) *api {
+func newControlClient(addr string) *controlClient {
 	base := "http://" + addr
 	c := http.DefaultClient
-	return &api{
+	return &controlClient{
 		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base), keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
 		shards: controlv1connect.NewShardServiceClient(c, base), fleet: controlv1connect.NewFleetServiceClient(c, base),
 		users: controlv1connect.NewUserServiceClient(c, base),
 	}
 }
 
-// ready says whether control answers requests.
-func (a *api) ready(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+// ready returns nil if the control node responds to requests.
+func (a *controlClient) ready(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	_, err := a.keyspaces.ListKeyspaces(ctx, connect.NewRequest(&controlv1.ListKeyspacesRequest{}))
 	return err
 }
 
-func agentOf(p *process) tabletv1connect.TabletServiceClient {
+func agentClient(p *process) tabletv1connect.TabletServiceClient {
 	return tabletv1connect.NewTabletServiceClient(http.DefaultClient, "http://"+addr(p))
 }
 
-// agentStatus asks an agent for its full status.
+// agentStatus fetches an agent's full status.
 func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := agentOf(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	res, err := agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return nil, err
 	}
 	return res.Msg.GetStatus(), nil
 }
 
-// serverAnswers says whether the agent's server answers its agent. One whose agent does not report that, being of another release, has to
-// play its role.
-func serverAnswers(ctx context.Context, p *process) error {
+// checkServer returns nil if the MySQL server responds to its agent. If the agent's release does not report this, the agent's /healthz must pass instead.
+func checkServer(ctx context.Context, p *process) error {
 	st, err := agentStatus(ctx, p)
 	switch server := st.GetServer(); {
 	case err != nil:
 		return err
 	case server == nil || server.Responding == nil:
-		return healthy(ctx, p, "/healthz")
+		return checkHealthEndpoint(ctx, p, "/healthz")
 	case !server.GetResponding():
-		return fmt.Errorf("the server does not answer its agent: %s", server.GetLastError())
+		return fmt.Errorf("the server does not respond to its agent: %s", server.GetLastError())
 	}
 	return nil
 }
 
-// startServer asks an agent to start its server; it returns when the server greets.
+// startServer asks an agent to start its server and returns once the server sends a handshake.
 func startServer(ctx context.Context, p *process) error {
-	ctx, cancel := context.WithTimeout(ctx, serverTime)
+	ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
 	defer cancel()
-	if _, err := agentOf(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
+	if _, err := agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
 		return fmt.Errorf("start the server of %s: %w", p.Tablet, err)
 	}
 	return nil
 }
 
-// etcdAnswers asks etcd's own health page.
-func etcdAnswers(ctx context.Context, p *process) error { return healthy(ctx, p, "/health") }
+// checkEtcd queries etcd's health endpoint.
+func checkEtcd(ctx context.Context, p *process) error { return checkHealthEndpoint(ctx, p, "/health") }
 
-// healthy says whether a process's page says that it is well.
-func healthy(ctx context.Context, p *process, page string) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+// checkHealthEndpoint returns nil if the process responds with 200 OK at path.
+func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr(p)+page, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr(p)+path, nil)
 	if err != nil {
 		return err
 	}
@@ -106,14 +105,13 @@ func healthy(ctx context.Context, p *process, page string) error {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s says %s at %s", p.Name, res.Status, page)
+		return fmt.Errorf("%s returned %s for %s", p.Name, res.Status, path)
 	}
 	return nil
 }
 
-// createKeyspace makes the keyspace and its shards if they are not there. Where it was there, other says whether its durability is not the one
-// that was asked for: that stays, for somebody may have changed it since.
-func (a *api) createKeyspace(ctx context.Context, k shape.Keyspace) (other bool, err error) {
+// createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an existing keyspace has a different durability than requested. That setting is kept, because an operator may have changed it.
+func (a *controlClient) createKeyspace(ctx context.Context, k shape.KeyspaceConfig) (durabilityDiffers bool, err error) {
 	req := &controlv1.CreateKeyspaceRequest{Name: proto.String(k.Name), Shards: k.Shards, IfNotExists: proto.Bool(true)}
 	d, err := k.DurabilityValue()
 	if err != nil {
@@ -129,8 +127,8 @@ func (a *api) createKeyspace(ctx context.Context, k shape.Keyspace) (other bool,
 	return d != 0 && res.Msg.GetKeyspace().GetDurability() != d, nil
 }
 
-// createRoot makes the user that everybody may log in as.
-func (a *api) createRoot(ctx context.Context) error {
+// createRoot creates the gateway user root, without a password, unless it exists.
+func (a *controlClient) createRoot(ctx context.Context) error {
 	list, err := a.users.ListUsers(ctx, connect.NewRequest(&controlv1.ListUsersRequest{}))
 	if err != nil {
 		return fmt.Errorf("list the gateway's users: %w", err)
@@ -141,13 +139,13 @@ func (a *api) createRoot(ctx context.Context) error {
 		}
 	}
 	if _, err := a.users.SetUser(ctx, connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root")})); err != nil {
-		return fmt.Errorf("make the gateway's user root: %w", err)
+		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil
 }
 
-// term is the term of a shard: 0 before it has had a primary.
-func (a *api) term(ctx context.Context, keyspace, shard string) (uint64, error) {
+// term returns a shard's term, which is 0 until it has had a primary.
+func (a *controlClient) term(ctx context.Context, keyspace, shard string) (uint64, error) {
 	res, err := a.shards.GetShard(ctx, connect.NewRequest(&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard}))
 	if err != nil {
 		return 0, fmt.Errorf("read shard %s/%s: %w", keyspace, shard, err)
@@ -155,11 +153,11 @@ func (a *api) term(ctx context.Context, keyspace, shard string) (uint64, error) 
 	return res.Msg.GetShard().GetTerm(), nil
 }
 
-// shardAnswers sends a statement to one shard through a gateway.
-func shardAnswers(ctx context.Context, gateway, keyspace, shard string) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*callTime)
+// checkShard runs a query on one shard through a gateway.
+func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*callTimeout)
 	defer cancel()
-	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: callTime})
+	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: callTimeout})
 	if err != nil {
 		return err
 	}
@@ -167,13 +165,13 @@ func shardAnswers(ctx context.Context, gateway, keyspace, shard string) error {
 	if err := conn.InitDB(ctx, keyspace+":"+shard); err != nil {
 		return err
 	}
-	// A statement that only a server can answer, so that it proves the way to one.
+	// The gateway cannot answer this query itself, so success proves that it reaches a server.
 	_, rows, err := conn.QueryAll(ctx, "SELECT @@server_id")
 	if err != nil {
 		return err
 	}
 	if len(rows) != 1 {
-		return errors.New("an empty answer")
+		return errors.New("the query returned no row")
 	}
 	return nil
 }

@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// bufferPool of each server: a cluster of a dozen servers must fit on a laptop.
-const bufferPool = 64 << 20
+// bufferPoolBytes is small so that a dozen servers fit on a laptop.
+const bufferPoolBytes = 64 << 20
 
-// args is the command line of a process, after the role's name. It must be understood by older and newer programs too (--bin).
+// args returns a process's arguments after the role name. Older and newer binaries (--bin) must accept them too.
 func (d *directory) args(p *process) []string {
 	s := d.state
 	etcd := []string{"--etcd=" + strings.Join(s.endpoints(), ",")}
@@ -29,7 +29,7 @@ func (d *directory) args(p *process) []string {
 	case RoleTablet:
 		list := append(etcd, "--alias="+p.Tablet, "--keyspace="+p.Keyspace, "--shard="+p.Shard, "--type="+p.Type, "--dir="+d.tabletDir(p.Tablet),
 			fmt.Sprintf("--port=%d", p.Port), "--host=127.0.0.1", fmt.Sprintf("--server-port=%d", p.SidePort), "--server-binary="+s.Mysqld,
-			fmt.Sprintf("--buffer-pool-bytes=%d", bufferPool), "--credentials="+d.credentials())
+			fmt.Sprintf("--buffer-pool-bytes=%d", bufferPoolBytes), "--credentials="+d.credentials())
 		for _, line := range s.Spec.ServerOptions {
 			list = append(list, "--server-option="+line)
 		}
@@ -38,7 +38,7 @@ func (d *directory) args(p *process) []string {
 	panic("no such role: " + p.Role)
 }
 
-// environment has the settings of a process that older programs (--bin) know no flag for: they do not look at it.
+// environment returns the settings for which older binaries (--bin) have no flag. They ignore unknown environment variables.
 func (d *directory) environment(p *process) []string {
 	if p.Role == RoleControl {
 		return []string{"PELORUS_CONTROL_CREDENTIALS=" + d.credentials()}

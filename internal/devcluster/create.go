@@ -18,15 +18,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// A fresh tablet takes 145 MB, most of it the server's redo log and undo space; etcd takes 64 MB at once for its journal.
+// A new tablet uses 145 MB, mostly for the redo log and undo tablespaces. etcd preallocates 64 MB for its WAL.
 const (
 	tabletBytes = 160 << 20
 	topoBytes   = 80 << 20
 )
 
-// prepare makes the state of a new cluster, or adapts that of one that is there, and makes sure of the ports.
-func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, running found) error {
-	err := ports.Usable()
+// prepare creates the state of a new cluster or updates that of an existing one, and reserves its ports.
+func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, running pidMap) error {
+	err := ports.CheckLockDir()
 	if err != nil {
 		return err
 	}
@@ -38,7 +38,7 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	if err != nil {
 		return err
 	}
-	if err := reachable(ctx, d.state.Etcd); err != nil {
+	if err := checkExternalEtcd(ctx, d.state.Etcd); err != nil {
 		return err
 	}
 	for role, bin := range o.Binaries {
@@ -46,20 +46,20 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 			p.Binary = bin
 		}
 	}
-	if err := alloc.hold(d.state, running); err != nil {
+	if err := alloc.reserveAll(d.state, running); err != nil {
 		return err
 	}
 	d.state.Stopped = false
 	return d.save()
 }
 
-// reachable wants at least one of the endpoints of an etcd that is not ours to be there; none means an embedded one.
-func reachable(ctx context.Context, endpoints []string) error {
+// checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means embedded etcd and passes.
+func checkExternalEtcd(ctx context.Context, endpoints []string) error {
 	var errs []error
 	for _, e := range endpoints {
 		u, err := url.Parse(e)
 		if err == nil {
-			dialer := net.Dialer{Timeout: callTime}
+			dialer := net.Dialer{Timeout: callTimeout}
 			var conn net.Conn
 			if conn, err = dialer.DialContext(ctx, "tcp", u.Host); err == nil {
 				return conn.Close()
@@ -70,15 +70,15 @@ func reachable(ctx context.Context, endpoints []string) error {
 	if len(errs) == 0 {
 		return nil
 	}
-	return fmt.Errorf("no etcd answers at %s (--etcd): %w", strings.Join(endpoints, ","), errors.Join(errs...))
+	return fmt.Errorf("cannot reach etcd at %s (--etcd): %w", strings.Join(endpoints, ","), errors.Join(errs...))
 }
 
-// create plans a cluster. Whatever can be known to go wrong later is said now, before anything is started.
+// create plans a new cluster. It reports all foreseeable problems before any process is started.
 func (d *directory) create(ctx context.Context, o Options, alloc *allocator) error {
-	if err := d.unused(); err != nil {
+	if err := d.checkUnused(); err != nil {
 		return err
 	}
-	spec := shape.Default()
+	spec := shape.DefaultConfig()
 	if o.Spec != nil {
 		spec = *o.Spec
 	}
@@ -97,7 +97,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 	}
 	var fsys unix.Statfs_t
 	if err := unix.Statfs(d.path, &fsys); err != nil {
-		return fmt.Errorf("look how much space %s has: %w", d.path, err)
+		return fmt.Errorf("check free space in %s: %w", d.path, err)
 	}
 	if err := checkSpace(d.path, fsys.Bavail*uint64(fsys.Bsize), len(s.byRole(RoleTablet))); err != nil {
 		return err
@@ -106,31 +106,30 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 		if err := credentials.Generate().Save(d.credentials()); err != nil {
 			return err
 		}
-		d.secrets = true
+		d.createdSecrets = true
 	}
 	d.state = s
 	return nil
 }
 
-// unused wants a directory in which nobody else's files would be taken for the cluster's, and be removed with it. Logs may be
-// there, but none in them: a start that was killed before its first save leaves that.
-func (d *directory) unused() error {
+// checkUnused checks that the cluster's subdirectories contain no unrelated files, which a purge would delete. An empty logs directory is allowed, because a start that is killed before its first save leaves one.
+func (d *directory) checkUnused() error {
 	for _, name := range []string{tabletsDir, topoDir, logsDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("look what %s holds: %w", d.path, err)
+			return fmt.Errorf("list %s: %w", d.path, err)
 		}
 		if len(entries) > 0 {
-			return fmt.Errorf("%s holds %s with files, but no %s of a cluster: choose another --dir: %w", d.path, name, stateFile, ErrOtherShape)
+			return fmt.Errorf("%s contains a non-empty %s directory but no %s; choose another --dir: %w", d.path, name, stateFile, ErrConfigMismatch)
 		}
 	}
 	return nil
 }
 
-// checkSpace refuses a cluster that would fill the disk with its first files.
+// checkSpace returns an error if the cluster's initial files would not fit on the disk.
 func checkSpace(dir string, free uint64, tablets int) error {
 	if need := uint64(topoBytes + tablets*tabletBytes); free < need {
-		return fmt.Errorf("%s has %d MB free, and %d servers need %d MB to begin with: choose another --dir, or fewer tablets (--replicas)", dir, free>>20, tablets, need>>20)
+		return fmt.Errorf("%s has %d MB free, but %d servers need at least %d MB; choose another --dir or fewer --replicas", dir, free>>20, tablets, need>>20)
 	}
 	return nil
 }

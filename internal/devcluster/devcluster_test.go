@@ -31,7 +31,7 @@ import (
 )
 
 func TestPlan(t *testing.T) {
-	spec := shape.Default()
+	spec := shape.DefaultConfig()
 	spec.Cells = []string{"a", "b"}
 	spec.Keyspaces[0].Rdonly = 1
 	s := &state{Spec: spec}
@@ -41,7 +41,7 @@ func TestPlan(t *testing.T) {
 	if err := planTopo(p, s); err != nil {
 		t.Fatal(err)
 	}
-	if err := planDoors(Options{GatewayPort: &zero, ControlPort: &zero}, spec, p, s); err != nil {
+	if err := planEntryPoints(Options{GatewayPort: &zero, ControlPort: &zero}, spec, p, s); err != nil {
 		t.Fatal(err)
 	}
 	for _, shard := range spec.Keyspaces[0].Shards {
@@ -61,7 +61,7 @@ func TestPlan(t *testing.T) {
 				t.Errorf("port %d is used twice", port)
 			}
 			if seen[port] = true; port >= 32768 {
-				t.Errorf("port %d lies where the kernel takes the ports of clients", port)
+				t.Errorf("port %d is in the ephemeral range", port)
 			}
 		}
 	}
@@ -73,8 +73,8 @@ func TestPlan(t *testing.T) {
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
 	}
-	if s.byName("b-102") != s.byName("tablet-b-102") || s.byName("b-102") == nil || s.byName("nobody") != nil {
-		t.Error("an agent is found by its name and by its tablet's alias, nobody is not")
+	if s.byName("b-102") != s.byName("tablet-b-102") || s.byName("b-102") == nil || s.byName("unknown") != nil {
+		t.Error("byName must find an agent by name and by alias, and nothing for an unknown name")
 	}
 	if d := cmp.Diff([]string{"commerce/-80", "commerce/80-"}, s.shards()); d != "" {
 		t.Error(d)
@@ -96,12 +96,12 @@ func TestPortsAreNotSharedByTwoCommands(t *testing.T) {
 	if x == y {
 		t.Errorf("both got %d", x)
 	}
-	if _, err := b.wanted(x, "--gateway-port"); !errors.Is(err, ErrPortTaken) {
-		t.Errorf("the other's port: %v", err)
+	if _, err := b.require(x, "--gateway-port"); !errors.Is(err, ErrPortTaken) {
+		t.Errorf("requesting the other allocator's port: %v", err)
 	}
 }
 
-func TestStateSurvives(t *testing.T) {
+func TestStatePersists(t *testing.T) {
 	dir := t.TempDir()
 	d, err := openDir(dir, true)
 	if err != nil {
@@ -110,7 +110,7 @@ func TestStateSurvives(t *testing.T) {
 	if _, err := openDir(dir, true); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second command: %v, want ErrBusy", err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.Default(), Flavor: "mysql", Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}}}
+	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig(), Flavor: "mysql", Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}}}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestStateSurvives(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := readState(dir); err == nil {
-		t.Error("a damaged state is accepted")
+		t.Error("a corrupt state file was accepted")
 	}
 }
 
@@ -140,25 +140,25 @@ func TestNoCluster(t *testing.T) {
 		t.Errorf("ps: %v", err)
 	}
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-		t.Error("asking made the directory")
+		t.Error("the directory was created as a side effect")
 	}
 }
 
-// TestMain lets the test's own program stand for a role: one that ends at SIGTERM, or one that does not.
+// TestMain lets the test binary act as a role. The gateway exits on SIGTERM, and the control node does not.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
 		case RoleGateway:
 			select {}
 		case RoleControl:
-			// A signal that is caught and never looked at.
-			stubborn()
+			// Catch SIGTERM and never handle it.
+			ignoreSIGTERM()
 		}
 	}
 	os.Exit(m.Run())
 }
 
-func stubborn() {
+func ignoreSIGTERM() {
 	ignored := make(chan os.Signal, 1)
 	signal.Notify(ignored, syscall.SIGTERM)
 	os.Stdout.WriteString("ready\n")
@@ -183,39 +183,39 @@ func TestProcesses(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	var running found
-	err = until(ctx, pollStep, func() (bool, error) {
-		running, err = d.find()
+	var running pidMap
+	err = pollUntil(ctx, procPollInterval, func() (bool, error) {
+		running, err = d.findProcesses()
 		return len(running) == 2 && strings.Contains(d.tail(ctl), "ready"), err
 	})
 	if err != nil {
 		t.Fatalf("%v: running %v", err, running)
 	}
 	other := t.TempDir()
-	if none, err := find(other); err != nil || len(none) > 0 {
+	if none, err := findProcesses(other); err != nil || len(none) > 0 {
 		t.Errorf("another directory's processes: %v, %v", none, err)
 	}
-	// A process that is not the one meant is not signalled, whatever its number.
+	// A process whose name does not match must not be signaled, regardless of its PID.
 	if err := d.signal("gateway-2", running["gateway-1"], syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	if identify(running["gateway-1"], d.path) != "gateway-1" {
-		t.Fatal("a process was ended under another one's name")
+		t.Fatal("a process was killed under a different name")
 	}
-	if err := d.end(ctx, "gateway-1", running["gateway-1"], 10*time.Second); err != nil {
+	if err := d.stop(ctx, "gateway-1", running["gateway-1"], 10*time.Second); err != nil {
 		t.Error(err)
 	}
-	if err := d.end(ctx, "control-1", running["control-1"], 100*time.Millisecond); err != nil {
+	if err := d.stop(ctx, "control-1", running["control-1"], 100*time.Millisecond); err != nil {
 		t.Error(err)
 	}
 	for _, ch := range done {
 		<-ch
 	}
-	if left, err := d.find(); err != nil || len(left) > 0 {
+	if left, err := d.findProcesses(); err != nil || len(left) > 0 {
 		t.Errorf("left: %v, %v", left, err)
 	}
-	// Ending what has ended is no error.
-	if err := d.end(ctx, "gateway-1", running["gateway-1"], time.Second); err != nil {
+	// Stopping a process that has exited is not an error.
+	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Second); err != nil {
 		t.Error(err)
 	}
 }
@@ -235,14 +235,14 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 	if err := os.WriteFile(d.log(p), []byte("the disk is full\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	st := &starter{d: d, say: func(string, ...any) {}}
+	st := &starter{d: d, logf: func(string, ...any) {}}
 	if err := st.startOne(p); err != nil {
 		t.Fatal(err)
 	}
 	never := func(context.Context, *process) error { return errors.New("not yet") }
 	err = st.await(t.Context(), 30*time.Second, []*process{p}, "it answers", never)
 	if err == nil || !strings.Contains(err.Error(), "the disk is full") {
-		t.Errorf("error %v: it should end at once, with what its log says", err)
+		t.Errorf("got error %v, want an immediate failure that includes the log", err)
 	}
 }
 
@@ -276,27 +276,27 @@ func TestArgsCoverEveryRole(t *testing.T) {
 			t.Errorf("%s: %v", role, args)
 		}
 		if role != RoleTopo && (!slices.Contains(args, "--etcd=http://e:1,http://f:1") || !slices.Contains(args, "--etcd-prefix=/p")) {
-			t.Errorf("%s does not learn where etcd is: %v", role, args)
+			t.Errorf("%s lacks the etcd flags: %v", role, args)
 		}
 	}
 }
 
-func TestPause(t *testing.T) {
+func TestRestartBackoff(t *testing.T) {
 	now := time.Unix(0, 0)
-	p := &pause{since: now}
+	p := &restartBackoff{startedAt: now}
 	var got []time.Duration
-	// It dies at once, again and again; then it lasts for a while and dies once more.
-	for _, lasts := range []time.Duration{0, 0, 0, 0, 0, 0, 0, steady, steady / 2} {
-		p.runs(now)
-		now = now.Add(lasts)
-		if !p.ended(now) {
-			t.Error("an end is no news")
+	// The process crashes immediately several times, then runs for a while and crashes again.
+	for _, uptime := range []time.Duration{0, 0, 0, 0, 0, 0, 0, stableUptime, stableUptime / 2} {
+		p.markRunning(now)
+		now = now.Add(uptime)
+		if !p.markExited(now) {
+			t.Error("a new exit was not reported")
 		}
-		if p.ended(now.Add(time.Second)) {
-			t.Error("the same end is news twice")
+		if p.markExited(now.Add(time.Second)) {
+			t.Error("the same exit was reported twice")
 		}
-		got = append(got, p.length)
-		now = p.until
+		got = append(got, p.delay)
+		now = p.restartAt
 	}
 	const s = time.Second
 	if d := cmp.Diff([]time.Duration{s, 2 * s, 4 * s, 8 * s, 16 * s, 30 * s, 30 * s, s, 2 * s}, got); d != "" {
@@ -314,31 +314,31 @@ func TestCheckSpace(t *testing.T) {
 	}
 }
 
-func TestAlreadyDone(t *testing.T) {
+func TestAlreadyApplied(t *testing.T) {
 	for text, want := range map[string]bool{
 		"invalid_argument: CREATE TABLE t (id INT): mysql error 1050 (42S01): Table 't' already exists": true,
 		"invalid_argument: INSERT INTO t VALUES (1): mysql error 1062 (23000): Duplicate entry":         true,
 		"invalid_argument: CREATE TABL t: mysql error 1064 (42000): You have an error":                  false,
 		"unavailable: the agent does not answer; port 1050 ":                                            false,
 	} {
-		if alreadyDone(text) != want {
+		if alreadyApplied(text) != want {
 			t.Errorf("%s: want %v", text, want)
 		}
 	}
 }
 
-// TestPurgeKeepsWhatIsNotOurs gives the cluster a directory that somebody uses for more.
-func TestPurgeKeepsWhatIsNotOurs(t *testing.T) {
+// TestPurgeKeepsUnrelatedFiles purges a cluster whose directory also contains a user's file.
+func TestPurgeKeepsUnrelatedFiles(t *testing.T) {
 	dir := t.TempDir()
-	mine := filepath.Join(dir, "cluster.yaml")
-	if err := os.WriteFile(mine, nil, 0o600); err != nil {
+	unrelated := filepath.Join(dir, "cluster.yaml")
+	if err := os.WriteFile(unrelated, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	d, err := openDir(dir, true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.Default()}
+	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig()}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -352,7 +352,7 @@ func TestPurgeKeepsWhatIsNotOurs(t *testing.T) {
 	}
 }
 
-// TestPurgeKeepsOtherClustersKeys has two machines whose directories have the same name, and one etcd.
+// TestPurgeKeepsOtherClustersKeys simulates two machines that share an etcd and use the same directory name.
 func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 	cfg := embed.DefaultConfig()
 	cfg.DataDir, cfg.ClientPort, cfg.PeerPort = t.TempDir(), servers.FreePort(t), servers.FreePort(t)
@@ -373,7 +373,7 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 		d := &directory{path: t.TempDir(), state: &state{}}
 		alloc := newAllocator(d.statePath(), nil)
 		defer alloc.close()
-		if err := plan(ctx, o, shape.Default(), alloc, d.state); err != nil {
+		if err := plan(ctx, o, shape.DefaultConfig(), alloc, d.state); err != nil {
 			t.Fatal(err)
 		}
 		store, err := etcd.Open(etcd.Config{Endpoints: o.Etcd, Prefix: d.state.Prefix})
@@ -386,7 +386,7 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 		}
 		stores, clusters = append(stores, store), append(clusters, d)
 	}
-	if err := clusters[0].forgetTopology(ctx); err != nil {
+	if err := clusters[0].purgeTopology(ctx); err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []int{0, 1} {
@@ -398,24 +398,24 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 
 func TestAdaptServerOptions(t *testing.T) {
 	o := Options{Dir: "/d"}
-	old := shape.Default()
+	old := shape.DefaultConfig()
 	old.ServerOptions = []string{"max_connections = 7"}
 	for _, c := range []struct {
-		yaml    string // "" is a shape that was said by flags
-		running found
+		yaml    string // "" means the config came from flags
+		running pidMap
 		want    string // "refused" or the options
 	}{
-		{"", found{"tablet-zone1-101": 1}, "max_connections = 7"},
-		{"server_options: [max_connections = 7]", found{"tablet-zone1-101": 1}, "max_connections = 7"},
-		{"server_options: [max_connections = 8]", found{"topo": 1}, "max_connections = 8"},
+		{"", pidMap{"tablet-zone1-101": 1}, "max_connections = 7"},
+		{"server_options: [max_connections = 7]", pidMap{"tablet-zone1-101": 1}, "max_connections = 7"},
+		{"server_options: [max_connections = 8]", pidMap{"topo": 1}, "max_connections = 8"},
 		{"cells: [zone1]", nil, ""},
-		{"server_options: [max_connections = 8]", found{"tablet-zone1-101": 1}, "refused"},
-		{"cells: [zone1]", found{"mysqld-zone1-101": 1}, "refused"},
+		{"server_options: [max_connections = 8]", pidMap{"tablet-zone1-101": 1}, "refused"},
+		{"cells: [zone1]", pidMap{"mysqld-zone1-101": 1}, "refused"},
 	} {
-		spec := shape.Default()
+		spec := shape.DefaultConfig()
 		if c.yaml != "" {
 			var err error
-			if spec, err = shape.Parse([]byte(c.yaml)); err != nil {
+			if spec, err = shape.ParseConfig([]byte(c.yaml)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -423,7 +423,7 @@ func TestAdaptServerOptions(t *testing.T) {
 		s := &state{Spec: old, Mysqld: os.Args[0]}
 		err := adapt(t.Context(), o, s, nil, c.running)
 		got := strings.Join(s.Spec.ServerOptions, ",")
-		if errors.Is(err, ErrOtherShape) {
+		if errors.Is(err, ErrConfigMismatch) {
 			got, err = "refused", nil
 		}
 		if err != nil || got != c.want {
@@ -432,8 +432,8 @@ func TestAdaptServerOptions(t *testing.T) {
 	}
 }
 
-// TestClaimsComeBack empties the directory of the claims, as machines do with temporary files.
-func TestClaimsComeBack(t *testing.T) {
+// TestPortClaimsAreRestored simulates a cleanup of the temporary directory that holds the claims.
+func TestPortClaimsAreRestored(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	owner := filepath.Join(t.TempDir(), stateFile)
 	if err := os.WriteFile(owner, nil, 0o600); err != nil {
@@ -443,19 +443,19 @@ func TestClaimsComeBack(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	s := &state{Processes: []*process{{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Port: port}}}
 	alloc := newAllocator(owner, s)
-	if err := alloc.hold(s, nil); err != nil {
+	if err := alloc.reserveAll(s, nil); err != nil {
 		t.Fatal(err)
 	}
 	alloc.close()
 	if _, ok := ports.ReserveUnclaimed(port); ok {
-		t.Error("another cluster gets the port of one that is stopped")
+		t.Error("a stopped cluster's port was given to another cluster")
 	}
 }
 
-// TestGrowWantsItsOwnControl has another cluster's control node at the port of one that is stopped.
-func TestGrowWantsItsOwnControl(t *testing.T) {
-	asked := false
-	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked = true }))
+// TestGrowRequiresOwnControlNode runs another cluster's control node on the port of a stopped cluster.
+func TestGrowRequiresOwnControlNode(t *testing.T) {
+	called := false
+	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { called = true }))
 	defer other.Close()
 	_, port, err := net.SplitHostPort(other.Listener.Addr().String())
 	if err != nil {
@@ -469,7 +469,7 @@ func TestGrowWantsItsOwnControl(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.Default(), Stopped: true, Processes: []*process{
+	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig(), Stopped: true, Processes: []*process{
 		{Name: "control-1", Role: RoleControl, Port: n}, {Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
 	}}
 	if err := d.save(); err != nil {
@@ -485,7 +485,7 @@ func TestGrowWantsItsOwnControl(t *testing.T) {
 	if _, err := List(t.Context(), d.path); err != nil {
 		t.Error(err)
 	}
-	if asked {
-		t.Error("another cluster's control node was asked")
+	if called {
+		t.Error("another cluster's control node received a request")
 	}
 }

@@ -20,14 +20,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
 
-// DownOptions are what `down` was told.
+// DownOptions holds the options of `pelorus down`.
 type DownOptions struct {
 	Dir string
-	// Purge removes the cluster's files with all data, and the directory if nothing else is in it.
+	// Purge deletes the cluster's files, including all data, and the directory if it is then empty.
 	Purge bool
 }
 
-// Down ends every process of the cluster: gateways and control first, then the servers cleanly, then agents and etcd. It needs none of them to be healthy, and does nothing where nothing runs.
+// Down stops all processes of the cluster: first the gateways and control nodes, then the MySQL servers (cleanly), then the agents and etcd. It works even if processes are unhealthy or already stopped.
 func Down(ctx context.Context, o DownOptions, w io.Writer) error {
 	d, err := openDir(o.Dir, false)
 	if err != nil {
@@ -38,18 +38,18 @@ func Down(ctx context.Context, o DownOptions, w io.Writer) error {
 }
 
 func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
-	// The directory of a cluster that was never made has a lock and nothing else.
+	// If no cluster was ever created, the directory contains only the lock file.
 	if d.state == nil && purge {
 		if _, err := os.Stat(d.credentials()); err != nil {
 			return fmt.Errorf("%s: %w", d.path, ErrNoCluster)
 		}
-		if err := d.unused(); err != nil {
+		if err := d.checkUnused(); err != nil {
 			return err
 		}
 	}
 	began := time.Now()
 	if d.state != nil {
-		// Said first, so that `up` in a foreground somewhere starts nothing again.
+		// Save this first, so that a foreground `up` does not restart the processes.
 		d.state.Stopped = true
 		if err := d.save(); err != nil {
 			return err
@@ -59,30 +59,29 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "%d processes ended in %.1fs\n", n, time.Since(began).Seconds())
+	fmt.Fprintf(w, "%d processes stopped in %.1fs\n", n, time.Since(began).Seconds())
 	if !purge {
 		return nil
 	}
-	if err := d.forgetTopology(ctx); err != nil {
-		return fmt.Errorf("%w; if that etcd is gone for good, remove %s by hand", err, d.path)
+	if err := d.purgeTopology(ctx); err != nil {
+		return fmt.Errorf("%w; if that etcd no longer exists, remove %s manually", err, d.path)
 	}
 	left, err := d.remove()
 	if err != nil {
 		return fmt.Errorf("remove the cluster's files: %w", err)
 	}
 	if left {
-		fmt.Fprintf(w, "the cluster's files in %s removed; what else is there stays\n", d.path)
+		fmt.Fprintf(w, "removed the cluster's files from %s; other files were kept\n", d.path)
 		return nil
 	}
 	fmt.Fprintf(w, "%s removed\n", d.path)
 	return nil
 }
 
-// remove removes all that is ours, and says whether anything else is left. The state goes last but for the lock, so that what was
-// interrupted can be done again.
+// remove deletes the cluster's files and reports whether other files remain. The state file and the lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + durable.Unfinished, stateFile, stateFile + durable.Unfinished, lockFile,
+		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + durable.TempSuffix, stateFile, stateFile + durable.TempSuffix, lockFile,
 	}
 	for _, name := range names {
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
@@ -96,40 +95,40 @@ func (d *directory) remove() (left bool, err error) {
 	return false, os.Remove(d.path)
 }
 
-// stopAll ends everything and says how much that was.
+// stopAll stops all processes and returns how many were running.
 func (d *directory) stopAll(ctx context.Context) (int, error) {
-	running, err := d.find()
+	running, err := d.findProcesses()
 	if err != nil {
 		return 0, err
 	}
 	n := len(running)
-	if err := d.endRoles(ctx, running, termTime, RoleGateway, RoleControl); err != nil {
+	if err := d.stopRoles(ctx, running, termTimeout, RoleGateway, RoleControl); err != nil {
 		return 0, err
 	}
 	d.stopServers(ctx, running)
-	if err := d.endRoles(ctx, running, termTime, RoleTablet); err != nil {
+	if err := d.stopRoles(ctx, running, termTimeout, RoleTablet); err != nil {
 		return 0, err
 	}
-	// Servers that no agent stopped. An agent may have started one meanwhile, so look again.
+	// Stop the servers that no agent stopped. Scan again, because an agent may have started one in the meantime.
 	for _, role := range []string{RoleMysqld, RoleTopo} {
-		if running, err = d.find(); err != nil {
+		if running, err = d.findProcesses(); err != nil {
 			return 0, err
 		}
-		if err := d.endRoles(ctx, running, serverTime, role); err != nil {
+		if err := d.stopRoles(ctx, running, serverStopTimeout, role); err != nil {
 			return 0, err
 		}
 	}
-	if running, err = d.find(); err != nil {
+	if running, err = d.findProcesses(); err != nil {
 		return 0, err
 	}
 	if len(running) > 0 {
-		return 0, fmt.Errorf("these did not end: %v", running)
+		return 0, fmt.Errorf("processes are still running: %v", running)
 	}
 	return n, nil
 }
 
-// endRoles ends all processes of some roles at the same time.
-func (d *directory) endRoles(ctx context.Context, running found, grace time.Duration, roles ...string) error {
+// stopRoles stops all processes of the given roles concurrently.
+func (d *directory) stopRoles(ctx context.Context, running pidMap, grace time.Duration, roles ...string) error {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var errs []error
@@ -139,7 +138,7 @@ func (d *directory) endRoles(ctx context.Context, running found, grace time.Dura
 				continue
 			}
 			wg.Go(func() {
-				if err := d.end(ctx, name, pid, grace); err != nil {
+				if err := d.stop(ctx, name, pid, grace); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					errs = append(errs, err)
@@ -151,10 +150,8 @@ func (d *directory) endRoles(ctx context.Context, running found, grace time.Dura
 	return errors.Join(errs...)
 }
 
-// stopServers asks the agents to end their servers, all at the same time: a MySQL primary that ends while its replicas stay
-// connected takes ten seconds longer. What replicas miss they fetch after the next start, for nobody reigns meanwhile. What
-// fails is left to the signals that follow.
-func (d *directory) stopServers(ctx context.Context, running found) {
+// stopServers asks all agents to stop their servers concurrently, because a MySQL primary takes ten seconds longer to shut down while replicas are connected. Replicas fetch any missed transactions after the next start; no other tablet becomes primary in between. Servers that fail to stop are signaled later.
+func (d *directory) stopServers(ctx context.Context, running pidMap) {
 	if d.state == nil {
 		return
 	}
@@ -167,21 +164,21 @@ func (d *directory) stopServers(ctx context.Context, running found) {
 			continue
 		}
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, serverTime)
+			ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
 			defer cancel()
-			// An error needs no word: the server is ended by a signal if it still runs.
-			_, _ = agentOf(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
+			// Ignore the error: a server that is still running gets a signal.
+			_, _ = agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
 		})
 	}
 	wg.Wait()
 }
 
-// forgetTopology removes our keys from an etcd that is not ours.
-func (d *directory) forgetTopology(ctx context.Context) error {
+// purgeTopology deletes the cluster's keys from an external etcd.
+func (d *directory) purgeTopology(ctx context.Context) error {
 	if d.state == nil || len(d.state.Etcd) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, roleTime)
+	ctx, cancel := context.WithTimeout(ctx, roleStartTimeout)
 	defer cancel()
 	store, err := etcd.Open(etcd.Config{Endpoints: d.state.Etcd, Prefix: d.state.Prefix})
 	if err != nil {
@@ -190,15 +187,15 @@ func (d *directory) forgetTopology(ctx context.Context) error {
 	defer store.Close()
 	keys, _, err := store.List(ctx, "")
 	if err != nil {
-		return fmt.Errorf("list the cluster's keys below %s in %s: %w", d.state.Prefix, strings.Join(d.state.Etcd, ","), err)
+		return fmt.Errorf("list the cluster's keys under %s in %s: %w", d.state.Prefix, strings.Join(d.state.Etcd, ","), err)
 	}
-	for chunk := range slices.Chunk(keys, 100) { // the most that one transaction of a Store takes
+	for chunk := range slices.Chunk(keys, 100) { // maximum operations per Store transaction
 		var ops []topo.Op
 		for _, kv := range chunk {
 			ops = append(ops, topo.Op{Key: kv.Key, Delete: true})
 		}
 		if _, err := store.Txn(ctx, nil, ops); err != nil {
-			return fmt.Errorf("remove the cluster's keys below %s: %w", d.state.Prefix, err)
+			return fmt.Errorf("remove the cluster's keys under %s: %w", d.state.Prefix, err)
 		}
 	}
 	return nil

@@ -19,11 +19,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// ErrUnknown says that the cluster has no such thing.
-var ErrUnknown = errors.New("not in this cluster")
+// ErrNotFound indicates that the cluster has no such keyspace, shard or process.
+var ErrNotFound = errors.New("not found in this cluster")
 
-// change opens a cluster's directory for a change and hands a starter to f.
-func change(ctx context.Context, dir string, w io.Writer, f func(*starter) error) error {
+// withCluster locks a cluster's directory and calls f with a starter for it.
+func withCluster(ctx context.Context, dir string, w io.Writer, f func(*starter) error) error {
 	d, err := openDir(dir, false)
 	if err != nil {
 		return err
@@ -33,23 +33,22 @@ func change(ctx context.Context, dir string, w io.Writer, f func(*starter) error
 		return fmt.Errorf("%s: %w", d.path, ErrNoCluster)
 	}
 	st := &starter{d: d, began: time.Now()}
-	st.say = func(format string, args ...any) {
+	st.logf = func(format string, args ...any) {
 		fmt.Fprintf(w, "%6.1fs  %s\n", time.Since(st.began).Seconds(), fmt.Sprintf(format, args...))
 	}
 	return f(st)
 }
 
-// runs wants the cluster's control node to run: at the port of one that is stopped may be that of another cluster, which would be changed instead.
-func (st *starter) runs() error {
-	running, err := st.d.find()
+// checkControlRunning returns an error unless this cluster's control node is running. Otherwise another cluster's node could be on its port and receive the changes.
+func (st *starter) checkControlRunning() error {
+	running, err := st.d.findProcesses()
 	if _, ok := running[RoleControl+"-1"]; err == nil && !ok {
-		err = fmt.Errorf("control-1 of the cluster in %s does not run: start what is missing with `pelorus up`", st.d.path)
+		err = fmt.Errorf("control-1 of the cluster in %s is not running; start it with `pelorus up`", st.d.path)
 	}
 	return err
 }
 
-// AddShards adds shards with their tablets to a keyspace, for a reshard into them. They get a primary; gateways send
-// nothing there as long as their ranges belong to serving shards.
+// AddShards adds shards and their tablets to a keyspace as targets for a reshard. Each shard gets a primary, but receives no traffic while serving shards cover its key range.
 func AddShards(ctx context.Context, dir, keyspace string, shards []string, replicas int, w io.Writer) error {
 	for _, name := range shards {
 		if _, err := vindex.ParseShardName(name); err != nil {
@@ -57,14 +56,14 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 		}
 	}
 	if replicas < 0 || replicas >= shape.MaxTabletsPerShard {
-		return fmt.Errorf("%d replicas per shard: choose 0 to %d", replicas, shape.MaxTabletsPerShard-1)
+		return fmt.Errorf("%d replicas per shard: must be between 0 and %d", replicas, shape.MaxTabletsPerShard-1)
 	}
-	return change(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
-		if !slices.ContainsFunc(s.Spec.Keyspaces, func(k shape.Keyspace) bool { return k.Name == keyspace }) {
-			return fmt.Errorf("keyspace %s: %w", keyspace, ErrUnknown)
+		if !slices.ContainsFunc(s.Spec.Keyspaces, func(k shape.KeyspaceConfig) bool { return k.Name == keyspace }) {
+			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
 		}
-		if err := st.runs(); err != nil {
+		if err := st.checkControlRunning(); err != nil {
 			return err
 		}
 		before := len(s.Processes)
@@ -72,13 +71,13 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 		defer p.close()
 		for _, name := range shards {
 			if slices.Contains(s.shards(), keyspace+"/"+name) {
-				return fmt.Errorf("shard %s/%s is there already: %w", keyspace, name, ErrOtherShape)
+				return fmt.Errorf("shard %s/%s already exists: %w", keyspace, name, ErrConfigMismatch)
 			}
-			if err := planShard(s, p, shape.Keyspace{Name: keyspace, Replicas: &replicas}, name); err != nil {
+			if err := planShard(s, p, shape.KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
 				return err
 			}
 		}
-		api := newAPI(s.control())
+		api := newControlClient(s.control())
 		for _, name := range shards {
 			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: proto.Bool(true)}
 			if _, err := api.shards.CreateShard(ctx, connect.NewRequest(req)); err != nil {
@@ -97,7 +96,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 	})
 }
 
-// startNew saves the state and starts the tablets planned from index first on.
+// startNew saves the state and starts the tablets in Processes[first:].
 func (st *starter) startNew(ctx context.Context, first int) error {
 	if err := st.d.save(); err != nil {
 		return err
@@ -111,24 +110,24 @@ func (st *starter) startNew(ctx context.Context, first int) error {
 	if err := st.awaitServers(ctx, added); err != nil {
 		return err
 	}
-	st.say("%d servers run", len(added))
+	st.logf("%d servers running", len(added))
 	return nil
 }
 
-// AddTablet adds a tablet to a shard; cell "" means the first one. The new server gets its data by replication.
+// AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its data through replication.
 func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io.Writer) (alias string, err error) {
-	err = change(ctx, dir, w, func(st *starter) error {
+	err = withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
 		if !slices.Contains(s.shards(), keyspace+"/"+shard) {
-			return fmt.Errorf("shard %s/%s: %w", keyspace, shard, ErrUnknown)
+			return fmt.Errorf("shard %s/%s: %w", keyspace, shard, ErrNotFound)
 		}
 		if cell == "" {
 			cell = s.Spec.Cells[0]
 		}
-		if err := topo.ValidateCellName(cell); err != nil { // before it is saved: its agent would never start
+		if err := topo.ValidateCellName(cell); err != nil { // check before saving: the agent could never start
 			return err
 		}
-		if err := st.runs(); err != nil {
+		if err := st.checkControlRunning(); err != nil {
 			return err
 		}
 		uid := 0
@@ -150,36 +149,35 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io
 	return alias, err
 }
 
-// Restart ends a process and starts it again, with another program if bin is not empty. name is that of `local ps`, or a tablet's
-// alias for its agent. A server is restarted by its agent.
+// Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or a tablet alias for that tablet's agent. A MySQL server is restarted through its agent.
 func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
-	return change(ctx, dir, w, func(st *starter) error {
+	return withCluster(ctx, dir, w, func(st *starter) error {
 		if roleOf(name) == RoleMysqld {
 			return st.restartServer(ctx, name, bin)
 		}
 		p := st.d.state.byName(name)
 		if p == nil {
-			return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrUnknown)
+			return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrNotFound)
 		}
 		if bin != "" {
 			path, err := filepath.Abs(bin)
 			if err != nil {
-				return fmt.Errorf("find the program %s: %w", bin, err)
+				return fmt.Errorf("resolve binary path %s: %w", bin, err)
 			}
-			if !executable(path) {
-				return fmt.Errorf("%s is not a program", path)
+			if !isExecutable(path) {
+				return fmt.Errorf("%s is not executable", path)
 			}
 			p.Binary = path
 			if err := st.d.save(); err != nil {
 				return err
 			}
 		}
-		running, err := st.d.find()
+		running, err := st.d.findProcesses()
 		if err != nil {
 			return err
 		}
 		if pid, ok := running[p.Name]; ok {
-			if err := st.d.end(ctx, p.Name, pid, termTime); err != nil {
+			if err := st.d.stop(ctx, p.Name, pid, termTimeout); err != nil {
 				return err
 			}
 		}
@@ -189,19 +187,19 @@ func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
 		if err := st.awaitRole(ctx, p); err != nil {
 			return err
 		}
-		st.say("%s runs again", p.Name)
+		st.logf("%s restarted", p.Name)
 		return nil
 	})
 }
 
-// awaitRole waits until a single process does its work.
+// awaitRole waits until a single process is ready.
 func (st *starter) awaitRole(ctx context.Context, p *process) error {
 	all := []*process{p}
 	switch p.Role {
 	case RoleTopo:
-		return st.await(ctx, roleTime, all, "etcd answers", etcdAnswers)
+		return st.await(ctx, roleStartTimeout, all, "etcd is ready", checkEtcd)
 	case RoleControl:
-		return st.await(ctx, roleTime, all, "control answers", func(ctx context.Context, p *process) error { return newAPI(addr(p)).ready(ctx) })
+		return st.await(ctx, roleStartTimeout, all, "the control node is ready", func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) })
 	case RoleTablet:
 		return st.awaitServers(ctx, all)
 	default:
@@ -211,20 +209,20 @@ func (st *starter) awaitRole(ctx context.Context, p *process) error {
 
 func (st *starter) restartServer(ctx context.Context, name, bin string) error {
 	if bin != "" {
-		return errors.New("a server's program is changed by `pelorus down` and `pelorus up --mysqld PATH`")
+		return errors.New("--bin does not apply to MySQL servers; run `pelorus down` and then `pelorus up --mysqld PATH`")
 	}
 	p := st.d.state.byName(name[min(len(name), len(RoleMysqld)+1):])
 	if p == nil {
-		return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrUnknown)
+		return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrNotFound)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*serverTime)
+	ctx, cancel := context.WithTimeout(ctx, 2*serverStopTimeout)
 	defer cancel()
-	if _, err := agentOf(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{})); err != nil {
+	if _, err := agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{})); err != nil {
 		return fmt.Errorf("stop the server of %s: %w", p.Tablet, err)
 	}
 	if err := st.awaitRole(ctx, p); err != nil {
 		return err
 	}
-	st.say("the server of %s runs again", p.Tablet)
+	st.logf("server of %s restarted", p.Tablet)
 	return nil
 }

@@ -20,28 +20,27 @@ import (
 )
 
 const (
-	// initTime is how long a shard may take to get its first primary with its replicas attached.
-	initTime = time.Minute
-	// openTime is how long a shard that has a primary may take to open again; readyTime how long until the gateway serves it.
-	openTime, readyTime = 2 * time.Minute, time.Minute
+	// initTimeout limits electing a shard's first primary and attaching its replicas.
+	initTimeout = time.Minute
+	// primaryTimeout limits the wait for an existing primary to become writable again. readyTimeout limits the wait for the gateways to serve the shards.
+	primaryTimeout, readyTimeout = 2 * time.Minute, time.Minute
 )
 
-func (st *starter) createKeyspaces(ctx context.Context, api *api) error {
+func (st *starter) createKeyspaces(ctx context.Context, api *controlClient) error {
 	for _, k := range st.d.state.Spec.Keyspaces {
-		other, err := api.createKeyspace(ctx, k)
+		durabilityDiffers, err := api.createKeyspace(ctx, k)
 		if err != nil {
 			return err
 		}
-		if other {
-			st.say("keyspace %s keeps its durability, which is not %s: `pelorus keyspace set %[1]s --durability %[2]s` changes that", k.Name, k.Durability)
+		if durabilityDiffers {
+			st.logf("keyspace %s keeps its current durability instead of %s; change it with `pelorus keyspace set %[1]s --durability %[2]s`", k.Name, k.Durability)
 		}
 	}
 	return api.createRoot(ctx)
 }
 
-// openShards gives each shard that never had a primary its first one, all at the same time, and waits until those
-// that had one have it back.
-func (st *starter) openShards(ctx context.Context, api *api) error {
+// ensurePrimaries elects a first primary for each new shard and waits for the primaries of the other shards, all concurrently.
+func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, name := range st.d.state.shards() {
 		keyspace, shard, _ := strings.Cut(name, "/")
@@ -53,7 +52,7 @@ func (st *starter) openShards(ctx context.Context, api *api) error {
 			if term == 0 {
 				err = st.initShard(ctx, api, keyspace, shard)
 			} else {
-				err = st.reopened(ctx, keyspace, shard)
+				err = st.awaitPrimary(ctx, keyspace, shard)
 			}
 			return err
 		})
@@ -61,15 +60,15 @@ func (st *starter) openShards(ctx context.Context, api *api) error {
 	return g.Wait()
 }
 
-func (st *starter) initShard(ctx context.Context, api *api, keyspace, shard string) error {
+func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
 	req := &controlv1.InitShardRequest{
-		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)), Timeout: durationpb.New(initTime),
+		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)), Timeout: durationpb.New(initTimeout),
 	}
-	// Control may not yet have heard of every agent: what it refuses now it accepts a moment later.
-	wait, cancel := context.WithTimeout(ctx, initTime)
+	// The control node may not have discovered every agent yet, so retry when it rejects the request.
+	wait, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
 	var last error
-	err := until(wait, 4*askStep, func() (bool, error) {
+	err := pollUntil(wait, 4*requestPollInterval, func() (bool, error) {
 		_, last = api.shards.InitShard(wait, connect.NewRequest(req))
 		code := connect.CodeOf(last)
 		if last == nil || code == connect.CodeFailedPrecondition || code == connect.CodeUnavailable || code == connect.CodeNotFound {
@@ -78,13 +77,13 @@ func (st *starter) initShard(ctx context.Context, api *api, keyspace, shard stri
 		return false, last
 	})
 	if err != nil {
-		return fmt.Errorf("give shard %s/%s its first primary: %w", keyspace, shard, errors.Join(err, last))
+		return fmt.Errorf("elect the first primary of %s/%s: %w", keyspace, shard, errors.Join(err, last))
 	}
-	st.say("%s/%s has a primary", keyspace, shard)
+	st.logf("%s/%s has a primary", keyspace, shard)
 	return nil
 }
 
-// firstTablet is the tablet that was planned to be the first primary.
+// firstTablet returns the tablet that is planned as the shard's first primary.
 func (s *state) firstTablet(keyspace, shard string) string {
 	for _, p := range s.byRole(RoleTablet) {
 		if p.Keyspace == keyspace && p.Shard == shard {
@@ -94,11 +93,11 @@ func (s *state) firstTablet(keyspace, shard string) string {
 	return ""
 }
 
-// reopened waits until an agent of the shard reigns again after a restart.
-func (st *starter) reopened(ctx context.Context, keyspace, shard string) error {
-	wait, cancel := context.WithTimeout(ctx, openTime)
+// awaitPrimary waits until the shard has a writable primary again after a restart.
+func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) error {
+	wait, cancel := context.WithTimeout(ctx, primaryTimeout)
 	defer cancel()
-	err := until(wait, 2*askStep, func() (bool, error) {
+	err := pollUntil(wait, 2*requestPollInterval, func() (bool, error) {
 		for _, p := range st.d.state.byRole(RoleTablet) {
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
@@ -110,13 +109,13 @@ func (st *starter) reopened(ctx context.Context, keyspace, shard string) error {
 		return false, nil
 	})
 	if err != nil {
-		return fmt.Errorf("waiting until the primary of %s/%s opens: %w; see `pelorus tablet list` and the logs in %s", keyspace, shard, err, st.d.path)
+		return fmt.Errorf("wait for the primary of %s/%s to become writable: %w; see `pelorus tablet list` and the logs in %s", keyspace, shard, err, st.d.path)
 	}
 	return nil
 }
 
-// load applies the schema and vschema files of keyspaces that have not got theirs.
-func (st *starter) load(ctx context.Context, api *api) error {
+// load applies the schema and vschema files that have not been applied yet.
+func (st *starter) load(ctx context.Context, api *controlClient) error {
 	s := st.d.state
 	for _, k := range s.Spec.Keyspaces {
 		if slices.Contains(s.Loaded, k.Name) {
@@ -128,7 +127,7 @@ func (st *starter) load(ctx context.Context, api *api) error {
 			}
 		}
 		if k.VSchema != "" {
-			doc, err := shape.ReadFile(k.VSchema)
+			doc, err := shape.ReadSchemaFile(k.VSchema)
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
@@ -144,10 +143,9 @@ func (st *starter) load(ctx context.Context, api *api) error {
 	return nil
 }
 
-// loadSchema runs the statements of a schema file one by one and keeps count, so that a start that was interrupted goes on where
-// it was. A statement that may have run before is taken as done where the server says that its work is there.
-func (st *starter) loadSchema(ctx context.Context, api *api, k shape.Keyspace) error {
-	text, err := shape.ReadFile(k.Schema)
+// loadSchema runs a schema file one statement at a time and saves its progress, so that an interrupted start can resume. The first statement after resuming may have run before, so an "already applied" error counts as success for it.
+func (st *starter) loadSchema(ctx context.Context, api *controlClient, k shape.KeyspaceConfig) error {
+	text, err := shape.ReadSchemaFile(k.Schema)
 	if err != nil {
 		return err
 	}
@@ -156,9 +154,9 @@ func (st *starter) loadSchema(ctx context.Context, api *api, k shape.Keyspace) e
 		return err
 	}
 	s := st.d.state
-	again := s.Loading != nil && s.Loading.Keyspace == k.Name
-	if !again {
-		s.Loading = &loading{Keyspace: k.Name}
+	resuming := s.Loading != nil && s.Loading.Keyspace == k.Name
+	if !resuming {
+		s.Loading = &schemaProgress{Keyspace: k.Name}
 	}
 	for i, sql := range res.Msg.GetStatements() {
 		if i < s.Loading.Done {
@@ -173,22 +171,21 @@ func (st *starter) loadSchema(ctx context.Context, api *api, k shape.Keyspace) e
 			return err
 		}
 		for _, r := range res.Msg.GetResults() {
-			if r.GetError() != "" && !(again && alreadyDone(r.GetError())) {
+			if r.GetError() != "" && !(resuming && alreadyApplied(r.GetError())) {
 				return fmt.Errorf("statement %d on shard %s: %s", i+1, r.GetShard(), r.GetError())
 			}
 		}
-		again = false
+		resuming = false
 	}
 	return nil
 }
 
-// doneBefore are the errors of servers that say that a statement's work is there already: a database, table, column, key, row,
-// routine, trigger, view or event that exists, or one to drop that does not (MySQL's and MariaDB's numbers are the same).
-var doneBefore = regexp.MustCompile(`\bmysql error (1007|1008|1050|1051|1060|1061|1062|1091|1304|1305|1359|1360|1537|1539|1826) `)
+// alreadyAppliedErrors matches the server errors which show that a statement has already taken effect: the database, table, column, key, row, routine, trigger, view or event to create exists, or the one to drop does not. MySQL and MariaDB use the same numbers.
+var alreadyAppliedErrors = regexp.MustCompile(`\bmysql error (1007|1008|1050|1051|1060|1061|1062|1091|1304|1305|1359|1360|1537|1539|1826) `)
 
-func alreadyDone(text string) bool { return doneBefore.MatchString(text) }
+func alreadyApplied(text string) bool { return alreadyAppliedErrors.MatchString(text) }
 
-// awaitShards waits until each shard that gateways may serve has answered through each gateway.
+// awaitShards waits until every serving shard responds through every gateway.
 func (st *starter) awaitShards(ctx context.Context) error {
 	var names []string
 	for _, k := range st.d.state.Spec.Keyspaces {
@@ -196,18 +193,18 @@ func (st *starter) awaitShards(ctx context.Context) error {
 			names = append(names, k.Name+"/"+shard)
 		}
 	}
-	// A reshard may have taken the place of some. Without an answer all are waited for.
-	if res, err := newAPI(st.d.state.control()).shards.ListShards(ctx, connect.NewRequest(&controlv1.ListShardsRequest{})); err == nil {
+	// A reshard may have replaced some shards. If the control node does not respond, wait for all of them.
+	if res, err := newControlClient(st.d.state.control()).shards.ListShards(ctx, connect.NewRequest(&controlv1.ListShardsRequest{})); err == nil {
 		names = slices.DeleteFunc(names, func(name string) bool {
 			return !slices.ContainsFunc(res.Msg.GetShards(), func(s *topov1.Shard) bool {
 				return s.GetKeyspace()+"/"+s.GetName() == name && (s.Serving == nil || s.GetServing())
 			})
 		})
 	}
-	return st.await(ctx, readyTime, st.d.state.byRole(RoleGateway), "every shard answers through the gateway", func(ctx context.Context, p *process) error {
+	return st.await(ctx, readyTimeout, st.d.state.byRole(RoleGateway), "all shards are reachable through the gateway", func(ctx context.Context, p *process) error {
 		for _, name := range names {
 			keyspace, shard, _ := strings.Cut(name, "/")
-			if err := shardAnswers(ctx, addr(p), keyspace, shard); err != nil {
+			if err := checkShard(ctx, addr(p), keyspace, shard); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}

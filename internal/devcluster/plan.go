@@ -17,7 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 )
 
-// The usual ports.
+// Default ports.
 const (
 	defaultGatewayPort  = 15306
 	defaultGatewayHTTP  = 15001
@@ -26,31 +26,31 @@ const (
 	defaultTopoPeerPort = 15380
 )
 
-// Options are what `up` was told besides the spec.
+// Options holds the options of `pelorus up`.
 type Options struct {
 	Dir string
-	// Spec is nil for: what the directory holds, or the default. Flavor and Cells win over it; empty means that nothing was said.
-	Spec   *shape.Cluster
+	// Spec defines the cluster. If it is nil, the directory's existing config or the default is used. Flavor and Cells override it when they are set.
+	Spec   *shape.Config
 	Flavor string
 	Cells  []string
-	// Mysqld is the server program; empty means the one that is installed.
+	// Mysqld is the path of the server binary. If it is empty, the installed one is used.
 	Mysqld string
-	// GatewayPort and ControlPort are those of the first of each; nil means the one that it has, or the usual one, 0 any free one.
+	// GatewayPort and ControlPort apply to the first gateway and control node. Nil keeps the current or default port, and 0 picks a free one.
 	GatewayPort, ControlPort *int
-	// Etcd is an etcd that exists; empty means an embedded one.
+	// Etcd lists the endpoints of an external etcd. If it is empty, an embedded etcd is started.
 	Etcd []string
-	// Binaries runs roles from other programs.
+	// Binaries maps roles to the pelorus binaries that run them.
 	Binaries map[string]string
 }
 
-// chooseServer finds the server program and its flavor.
+// chooseServer returns the flavor and path of the server binary.
 func chooseServer(ctx context.Context, flavor, path string) (string, string, error) {
 	if path == "" {
-		for _, family := range []string{mysqld.FamilyMySQL, mysqld.FamilyMariaDB} {
-			if flavor != shape.FlavorAuto && flavor != family {
+		for _, flavorKind := range []string{mysqld.FlavorMySQL, mysqld.FlavorMariaDB} {
+			if flavor != shape.FlavorAuto && flavor != flavorKind {
 				continue
 			}
-			if p := mysqld.Locate(family); p != "" && executable(p) {
+			if p := mysqld.Locate(flavorKind); p != "" && isExecutable(p) {
 				path = p
 				break
 			}
@@ -61,29 +61,29 @@ func chooseServer(ctx context.Context, flavor, path string) (string, string, err
 		if flavor != shape.FlavorAuto {
 			what = "no " + flavor + " server is"
 		}
-		return "", "", fmt.Errorf("%s installed here: `apt-get install mariadb-server`, or name a server program with --mysqld", what)
+		return "", "", fmt.Errorf("%s installed; run `apt-get install mariadb-server`, or specify a server binary with --mysqld", what)
 	}
 	path, err := filepath.Abs(path)
 	if err != nil {
-		return "", "", fmt.Errorf("find the server program: %w", err)
+		return "", "", fmt.Errorf("resolve the server binary's path: %w", err)
 	}
 	b, err := mysqld.Inspect(ctx, path)
 	if err != nil {
 		return "", "", err
 	}
-	if flavor != shape.FlavorAuto && flavor != b.Family {
-		return "", "", fmt.Errorf("%s is %s %s, but the cluster's flavor is to be %s: %w", path, b.Family, b.Version, flavor, ErrWrongServer)
+	if flavor != shape.FlavorAuto && flavor != b.FlavorName {
+		return "", "", fmt.Errorf("%s is %s %s, but the cluster requires flavor %s: %w", path, b.FlavorName, b.Version, flavor, ErrWrongServer)
 	}
-	return b.Family, path, nil
+	return b.FlavorName, path, nil
 }
 
-func executable(path string) bool {
+func isExecutable(path string) bool {
 	st, err := os.Stat(path)
 	return err == nil && !st.IsDir() && st.Mode()&0o111 != 0
 }
 
-// plan makes the state of a new cluster: every process with its name and ports.
-func plan(ctx context.Context, o Options, spec shape.Cluster, alloc *allocator, s *state) error {
+// plan builds the state of a new cluster, assigning every process its name and ports.
+func plan(ctx context.Context, o Options, spec shape.Config, alloc *allocator, s *state) error {
 	var err error
 	s.Format, s.Spec, s.Etcd = stateFormat, spec, o.Etcd
 	if s.Flavor, s.Mysqld, err = chooseServer(ctx, spec.Flavor, o.Mysqld); err != nil {
@@ -94,11 +94,10 @@ func plan(ctx context.Context, o Options, spec shape.Cluster, alloc *allocator, 
 			return err
 		}
 	} else {
-		// An etcd that exists may serve clusters of many machines, whose directories may have the same name: each has a prefix of its own,
-		// below which `down --purge` removes everything.
+		// An external etcd may host clusters from many machines with identical directory names. Each cluster needs a unique prefix, because `down --purge` deletes everything under it.
 		s.Prefix = "/pelorus-" + strings.ToLower(rand.Text())
 	}
-	if err := planDoors(o, spec, alloc, s); err != nil {
+	if err := planEntryPoints(o, spec, alloc, s); err != nil {
 		return err
 	}
 	for _, k := range spec.Keyspaces {
@@ -124,17 +123,17 @@ func planTopo(alloc *allocator, s *state) error {
 	return nil
 }
 
-// planDoors plans control nodes and gateways. The first of each has the usual port, or the one asked for.
-func planDoors(o Options, spec shape.Cluster, alloc *allocator, s *state) error {
+// planEntryPoints plans the control nodes and gateways. The first of each gets the requested or default port.
+func planEntryPoints(o Options, spec shape.Config, alloc *allocator, s *state) error {
 	for i := range spec.Controls {
-		port, err := doorPort(alloc, i, o.ControlPort, defaultControlPort, "--control-port")
+		port, err := entryPointPort(alloc, i, o.ControlPort, defaultControlPort, "--control-port")
 		if err != nil {
 			return err
 		}
 		s.Processes = append(s.Processes, &process{Name: fmt.Sprintf("%s-%d", RoleControl, i+1), Role: RoleControl, Cell: spec.Cells[i%len(spec.Cells)], Port: port})
 	}
 	for i := range spec.Gateways {
-		port, err := doorPort(alloc, i, o.GatewayPort, defaultGatewayPort, "--gateway-port")
+		port, err := entryPointPort(alloc, i, o.GatewayPort, defaultGatewayPort, "--gateway-port")
 		if err != nil {
 			return err
 		}
@@ -153,19 +152,18 @@ func planDoors(o Options, spec shape.Cluster, alloc *allocator, s *state) error 
 	return nil
 }
 
-func doorPort(alloc *allocator, i int, asked *int, usual int, flag string) (int, error) {
+func entryPointPort(alloc *allocator, i int, requested *int, port int, flag string) (int, error) {
 	if i > 0 {
 		return alloc.any()
 	}
-	if asked != nil {
-		usual = *asked
+	if requested != nil {
+		port = *requested
 	}
-	return alloc.wanted(usual, flag)
+	return alloc.require(port, flag)
 }
 
-// planShard plans the tablets of one shard. Their numbers begin at a multiple of a hundred, so that zone1-203 is the
-// third tablet of the second shard.
-func planShard(s *state, alloc *allocator, k shape.Keyspace, shard string) error {
+// planShard plans the tablets of one shard. Each shard gets its own block of 100 UIDs, so zone1-203 is the third tablet of the second shard.
+func planShard(s *state, alloc *allocator, k shape.KeyspaceConfig, shard string) error {
 	base := 0
 	for _, p := range s.byRole(RoleTablet) {
 		_, uid := splitAlias(p.Tablet)
@@ -201,7 +199,7 @@ func planTablet(s *state, alloc *allocator, keyspace, shard, cell string, uid in
 	return nil
 }
 
-// splitAlias takes CELL-UID apart.
+// splitAlias parses CELL-UID.
 func splitAlias(alias string) (cell string, uid int) {
 	i := len(alias) - 1
 	for i >= 0 && alias[i] != '-' {
@@ -214,18 +212,17 @@ func splitAlias(alias string) (cell string, uid int) {
 	return alias[:i], uid
 }
 
-// adapt changes the state of a cluster that exists by what may change: programs, and the ports of what does not run. What else
-// was asked for must be what the cluster is.
-func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running found) error {
-	if o.Spec != nil && !shape.Same(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
-		return fmt.Errorf("%s holds a cluster of another shape (see `pelorus local ps`): start it without saying the shape, grow it with `pelorus local add-shards`, or remove it with `pelorus down --purge`: %w", o.Dir, ErrOtherShape)
+// adapt updates the settings of an existing cluster that may change: binaries and the ports of stopped processes. All other options must match the cluster.
+func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
+	if o.Spec != nil && !shape.SameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
+		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w", o.Dir, ErrConfigMismatch)
 	}
 	flavor := o.Flavor
 	if flavor == "" && o.Spec != nil {
 		flavor = o.Spec.Flavor
 	}
 	if flavor != "" && flavor != shape.FlavorAuto && flavor != s.Flavor {
-		return fmt.Errorf("the cluster in %s has servers of the flavor %s, whose data %s cannot read: choose another --dir: %w", o.Dir, s.Flavor, flavor, ErrOtherShape)
+		return fmt.Errorf("the cluster in %s uses %s, whose data %s cannot read; choose another --dir: %w", o.Dir, s.Flavor, flavor, ErrConfigMismatch)
 	}
 	for _, want := range []struct {
 		port       *int
@@ -241,11 +238,11 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running f
 		}
 	}
 	if len(o.Etcd) > 0 && !slices.Equal(o.Etcd, s.Etcd) {
-		return fmt.Errorf("the cluster in %s lives in another etcd: %w", o.Dir, ErrOtherShape)
+		return fmt.Errorf("the cluster in %s uses a different etcd: %w", o.Dir, ErrConfigMismatch)
 	}
 	path := o.Mysqld
-	if path == "" && !executable(s.Mysqld) {
-		return fmt.Errorf("%s, the server program of the cluster in %s, is not there any more: name one of the flavor %s with --mysqld", s.Mysqld, o.Dir, s.Flavor)
+	if path == "" && !isExecutable(s.Mysqld) {
+		return fmt.Errorf("server binary %s of the cluster in %s no longer exists; specify a %s binary with --mysqld", s.Mysqld, o.Dir, s.Flavor)
 	}
 	if path != "" {
 		var err error
@@ -256,8 +253,8 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running f
 	return nil
 }
 
-// adaptSettings takes over what is no part of the shape: the servers' options, which they read at their start, and the durability (see createKeyspaces).
-func adaptSettings(spec shape.Cluster, s *state, running found) error {
+// adaptSettings applies the settings that are not part of the layout: the server options, which servers read at startup, and the durability (see createKeyspaces).
+func adaptSettings(spec shape.Config, s *state, running pidMap) error {
 	for i, k := range spec.Keyspaces {
 		s.Spec.Keyspaces[i].Durability = cmp.Or(k.Durability, s.Spec.Keyspaces[i].Durability)
 	}
@@ -266,15 +263,15 @@ func adaptSettings(spec shape.Cluster, s *state, running found) error {
 	}
 	for name := range running {
 		if role := roleOf(name); role == RoleTablet || role == RoleMysqld {
-			return fmt.Errorf("%s runs with other server_options: end the cluster with `pelorus down` before it gets those of the configuration: %w", name, ErrOtherShape)
+			return fmt.Errorf("%s is running with different server_options; stop the cluster with `pelorus down` to change them: %w", name, ErrConfigMismatch)
 		}
 	}
 	s.Spec.ServerOptions = spec.ServerOptions
 	return nil
 }
 
-// adaptPort gives the first process of a role the port that was asked for.
-func adaptPort(port *int, have []*process, flag string, alloc *allocator, running found) error {
+// adaptPort assigns the requested port to the first process of a role.
+func adaptPort(port *int, have []*process, flag string, alloc *allocator, running pidMap) error {
 	if port == nil || len(have) == 0 || have[0].Port == *port {
 		return nil
 	}
@@ -283,21 +280,21 @@ func adaptPort(port *int, have []*process, flag string, alloc *allocator, runnin
 		if *port == 0 {
 			return nil
 		}
-		return fmt.Errorf("%s runs on port %d: end the cluster with `pelorus down` before it gets another one: %w", p.Name, p.Port, ErrOtherShape)
+		return fmt.Errorf("%s is running on port %d; stop the cluster with `pelorus down` to change the port: %w", p.Name, p.Port, ErrConfigMismatch)
 	}
 	if *port == 0 {
-		if lock, ok := ports.Reserve(p.Port); ok { // any will do: that of the last time does
+		if lock, ok := ports.Reserve(p.Port); ok { // any port will do, so keep the previous one
 			alloc.keep(p.Port, lock)
 			return nil
 		}
 	}
 	var err error
-	p.Port, err = alloc.wanted(*port, flag)
+	p.Port, err = alloc.require(*port, flag)
 	return err
 }
 
-// ErrWrongServer says that a server program is not of the flavor that was asked for.
-var ErrWrongServer = errors.New("wrong server program")
+// ErrWrongServer indicates that a server binary is not of the requested flavor.
+var ErrWrongServer = errors.New("wrong server binary")
 
-// ErrOtherShape says that what was asked for and what the directory holds do not fit.
-var ErrOtherShape = errors.New("not the cluster that is there")
+// ErrConfigMismatch indicates that the request conflicts with the contents of the cluster directory.
+var ErrConfigMismatch = errors.New("cluster configuration mismatch")

@@ -11,23 +11,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 )
 
-// Ports that are nobody's choice come from here: below 32768, where the kernel takes the ports of clients from.
+// Range of automatically assigned ports. It lies below 32768, where the kernel's ephemeral ports start.
 const firstPort, lastPort = 16000, 22999
 
-// ErrPortTaken says that a port that is needed is in use.
+// ErrPortTaken indicates that a required port is in use.
 var ErrPortTaken = errors.New("port taken")
 
-// allocator hands out ports of 127.0.0.1 that are free now, and keeps two commands that run at the same time from taking the same one:
-// each port is locked until the command ends and its process listens. Ports that nobody asked for stay the directory's own also
-// while its processes are stopped (see ports.Lock.Claim); one that somebody asked for is whoever's comes first.
+// allocator assigns free ports on 127.0.0.1. It locks each port until the command finishes and the process is listening, so concurrent commands cannot pick the same one. Automatically assigned ports stay claimed while the cluster is stopped (see ports.Lock.Claim). Explicitly requested ports are first come, first served.
 type allocator struct {
-	owner string // the file of the state
+	owner string // path of the state file
 	taken map[int]bool
 	locks map[int]*ports.Lock
 	next  int
 }
 
-// newAllocator makes the allocator of a cluster that may not have a state yet.
+// newAllocator creates the allocator for a cluster. s is nil for a new cluster.
 func newAllocator(owner string, s *state) *allocator {
 	p := &allocator{owner: owner, taken: map[int]bool{}, locks: map[int]*ports.Lock{}, next: firstPort}
 	if s == nil {
@@ -54,19 +52,19 @@ func (p *allocator) any() (int, error) {
 			return p.next - 1, nil
 		}
 	}
-	return 0, errors.Join(fmt.Errorf("no free port between %d and %d on 127.0.0.1", firstPort, lastPort), ports.Usable())
+	return 0, errors.Join(fmt.Errorf("no free port between %d and %d on 127.0.0.1", firstPort, lastPort), ports.CheckLockDir())
 }
 
-// prefer returns the usual port if it is free, else any.
-func (p *allocator) prefer(usual int) (int, error) {
-	if p.claim(usual) {
-		return usual, nil
+// prefer returns the preferred port if it is free, and any free port otherwise.
+func (p *allocator) prefer(preferred int) (int, error) {
+	if p.claim(preferred) {
+		return preferred, nil
 	}
 	return p.any()
 }
 
-// wanted returns the port that somebody asked for; 0 asks for any.
-func (p *allocator) wanted(port int, flag string) (int, error) {
+// require reserves an explicitly requested port. Port 0 selects any free port.
+func (p *allocator) require(port int, flag string) (int, error) {
 	if port == 0 {
 		return p.any()
 	}
@@ -78,13 +76,13 @@ func (p *allocator) wanted(port int, flag string) (int, error) {
 		lock, ok = ports.Reserve(port)
 	}
 	if !ok {
-		return 0, fmt.Errorf("port %d of 127.0.0.1 is in use by %s: choose another one with %s, or 0 for any: %w", port, holder(port), flag, ErrPortTaken)
+		return 0, fmt.Errorf("port %d on 127.0.0.1 is in use by %s; choose another with %s (0 picks a free port): %w", port, describeListener(port), flag, ErrPortTaken)
 	}
 	p.keep(port, lock)
 	return port, nil
 }
 
-// claim takes a port for good if it is free and nobody else's.
+// claim claims a port persistently if it is free and unclaimed.
 func (p *allocator) claim(port int) bool {
 	if p.taken[port] {
 		return false
@@ -106,9 +104,8 @@ func (p *allocator) keep(port int, lock *ports.Lock) {
 	p.locks[port] = lock
 }
 
-// hold makes sure that the ports of a cluster's processes that are about to start are free, and keeps other commands from
-// taking them meanwhile. A gateway's HTTP port, which nobody depends on, is planned anew where it is not.
-func (p *allocator) hold(s *state, running found) error {
+// reserveAll checks that the ports of the processes about to start are free, and locks them against other commands. A gateway's HTTP port is reassigned if it is taken, because nothing depends on it.
+func (p *allocator) reserveAll(s *state, running pidMap) error {
 	for _, proc := range s.Processes {
 		_, runs := running[proc.Name]
 		sideRuns, side := runs, proc.Name
@@ -117,24 +114,24 @@ func (p *allocator) hold(s *state, running found) error {
 			_, sideRuns = running[side]
 		}
 		for _, need := range []struct {
-			port  int
-			whose string
-			runs  bool
+			port int
+			name string
+			runs bool
 		}{{proc.Port, proc.Name, runs}, {proc.SidePort, side, sideRuns}} {
 			if need.port == 0 || need.runs || p.locks[need.port] != nil {
 				continue
 			}
 			if lock, ok := ports.Reserve(need.port); ok {
-				// A claim may be lost: directories are moved, and that of the claims is emptied now and then. It is for the next time only.
-				if lock.Owner() == "" && (otherPort(proc) == "" || need.port == proc.SidePort) {
+				// Restore a claim that was lost because the cluster was moved or the temporary directory was cleaned. This is best effort: it matters only for the next start.
+				if lock.Owner() == "" && (portFlagHint(proc) == "" || need.port == proc.SidePort) {
 					_ = lock.Claim(p.owner)
 				}
 				p.keep(need.port, lock)
 				continue
 			}
 			if proc.Role != RoleGateway || need.port != proc.SidePort {
-				return fmt.Errorf("port %d of 127.0.0.1, which %s needs, is in use by %s: end that first%s: %w",
-					need.port, need.whose, holder(need.port), otherPort(proc), ErrPortTaken)
+				return fmt.Errorf("port %d on 127.0.0.1, which %s needs, is in use by %s; stop that process%s: %w",
+					need.port, need.name, describeListener(need.port), portFlagHint(proc), ErrPortTaken)
 			}
 			var err error
 			if proc.SidePort, err = p.any(); err != nil {
@@ -145,8 +142,8 @@ func (p *allocator) hold(s *state, running found) error {
 	return nil
 }
 
-// otherPort says how a process comes by another port, if it may.
-func otherPort(p *process) string {
+// portFlagHint returns a hint about the flag that changes a process's port, or "" if there is none.
+func portFlagHint(p *process) string {
 	switch p.Name {
 	case RoleGateway + "-1":
 		return ", or choose another port with --gateway-port"
@@ -156,11 +153,11 @@ func otherPort(p *process) string {
 	return ""
 }
 
-// holder says in words who listens on a port.
-func holder(port int) string {
-	pid := ports.Listener(port)
+// describeListener describes the process that listens on a port.
+func describeListener(port int) string {
+	pid := ports.ListenerPID(port)
 	if pid == 0 {
-		return "another program or a cluster that starts at this moment"
+		return "another program or a cluster that is starting"
 	}
 	if dir, name := clusterOf(pid); name != "" {
 		return fmt.Sprintf("%s (pid %d) of the cluster in %s", name, pid, dir)

@@ -17,34 +17,32 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 )
 
-// tagVariable marks each process that we start: its value is DIRECTORY, a colon, and the process' name. The kernel keeps it
-// readable in /proc for as long as the process lives, so a process is found by what it is and not by a number that may have
-// been given to somebody else. Servers inherit it from their agents, so the role in the command line has to fit as well.
+// tagVariable is the environment variable that marks each started process, with the value DIRECTORY:NAME. It stays readable in /proc while the process lives, so processes are identified without relying on PIDs, which can be reused. MySQL servers inherit it from their agents, so the role on the command line must match as well.
 const tagVariable = "PELORUS_LOCAL"
 
 const (
-	// pollStep is how often a condition on processes is looked at: cheap reads of /proc.
-	pollStep = 20 * time.Millisecond
-	// termTime is how long a role gets to end after SIGTERM; killTime how long a process may need to vanish after SIGKILL.
-	termTime = 10 * time.Second
-	killTime = 10 * time.Second
-	// serverTime is how long a server gets to end cleanly.
-	serverTime = 30 * time.Second
-	logTail    = 2 << 10
+	// procPollInterval is short because reading /proc is cheap.
+	procPollInterval = 20 * time.Millisecond
+	// termTimeout is how long a role may take to exit after SIGTERM. killTimeout is the limit after SIGKILL.
+	termTimeout = 10 * time.Second
+	killTimeout = 10 * time.Second
+	// serverStopTimeout is how long a MySQL server may take to shut down cleanly.
+	serverStopTimeout = 30 * time.Second
+	logTailBytes      = 2 << 10
 )
 
-// found are the processes of a cluster that run at this moment: pid by name. Servers are "mysqld-ALIAS".
-type found map[string]int
+// pidMap maps the names of a cluster's running processes to their PIDs. MySQL servers are named "mysqld-ALIAS".
+type pidMap map[string]int
 
-// find looks through /proc.
-func (d *directory) find() (found, error) { return find(d.path) }
+// findProcesses scans /proc for the cluster's running processes.
+func (d *directory) findProcesses() (pidMap, error) { return findProcesses(d.path) }
 
-func find(dir string) (found, error) {
+func findProcesses(dir string) (pidMap, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return nil, fmt.Errorf("look for the cluster's processes: %w", err)
+		return nil, fmt.Errorf("list the cluster's processes: %w", err)
 	}
-	out := found{}
+	out := pidMap{}
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
 			if name := identify(pid, dir); name != "" {
@@ -55,11 +53,11 @@ func find(dir string) (found, error) {
 	return out, nil
 }
 
-// identify says which of the directory's processes a pid is, or "".
+// identify returns the name of the process in the cluster at dir, or "" if pid does not belong to it.
 func identify(pid int, dir string) string {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	cmdline, err := os.ReadFile(filepath.Join(proc, "cmdline"))
-	if err != nil || len(cmdline) == 0 { // gone, a zombie, or one of the kernel's own
+	if err != nil || len(cmdline) == 0 { // exited, a zombie, or a kernel thread
 		return ""
 	}
 	args := bytes.Split(bytes.TrimSuffix(cmdline, []byte{0}), []byte{0})
@@ -79,7 +77,7 @@ func identify(pid int, dir string) string {
 	return ""
 }
 
-// clusterOf says which process of which directory a pid is; "" for any other.
+// clusterOf returns the cluster directory and name of a process, or empty strings if it belongs to no cluster.
 func clusterOf(pid int) (dir, name string) {
 	environ, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "environ"))
 	if err != nil {
@@ -94,8 +92,7 @@ func clusterOf(pid int) (dir, name string) {
 	return "", ""
 }
 
-// serverOf says to which tablet's server a command line belongs, or "": a mysqld or mariadbd (possibly behind a loader) that was given
-// an options file or a data directory below the tablet's directory.
+// serverOf returns the alias of the tablet whose server has this command line, or "". It matches mysqld or mariadbd, possibly run through a dynamic loader, with an option file or data directory under the tablet's directory.
 func serverOf(args [][]byte, dir string) string {
 	server := false
 	for _, a := range args {
@@ -114,19 +111,18 @@ func serverOf(args [][]byte, dir string) string {
 	return ""
 }
 
-// roleOf is the part of a process' name before the first hyphen.
+// roleOf returns the part of a process name before the first hyphen.
 func roleOf(name string) string {
 	role, _, _ := strings.Cut(name, "-")
 	return role
 }
 
-// start starts a process detached from this one, with its output appended to its log. With gone, that is closed when
-// the process ends, for as long as we are its parent.
-func (d *directory) start(p *process, args []string) (gone <-chan struct{}, err error) {
+// start starts a detached process and appends its output to its log file. The returned channel is closed when the process exits.
+func (d *directory) start(p *process, args []string) (exited <-chan struct{}, err error) {
 	bin := p.Binary
 	if bin == "" {
 		if bin, err = os.Executable(); err != nil {
-			return nil, fmt.Errorf("find this program's own file: %w", err)
+			return nil, fmt.Errorf("locate the pelorus binary: %w", err)
 		}
 	}
 	logFile, err := os.OpenFile(d.log(p), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -138,7 +134,7 @@ func (d *directory) start(p *process, args []string) (gone <-chan struct{}, err 
 	cmd.Env = append(append(os.Environ(), tagVariable+"="+d.path+":"+p.Name), d.environment(p)...)
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = d.path
-	// A session of its own: Ctrl-C in our terminal must not reach it.
+	// Use a new session so that Ctrl-C in the terminal does not reach the process.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", p.Name, err)
@@ -146,17 +142,16 @@ func (d *directory) start(p *process, args []string) (gone <-chan struct{}, err 
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = cmd.Wait() // how it ended is in its log; waiting keeps it from staying a zombie
+		_ = cmd.Wait() // reap the child; its log shows why it exited
 	}()
 	return done, nil
 }
 
-// signal sends a signal to the process that is name now; no error if there is none. The handle that FindProcess returns stays
-// with the one process (pidfd), so what was identified after it was taken is what gets the signal.
+// signal sends sig to pid if that is still the named process, and otherwise does nothing. FindProcess returns a pidfd, which stays bound to one process. Identifying the process after taking the handle therefore rules out PID reuse.
 func (d *directory) signal(name string, pid int, sig syscall.Signal) error {
 	h, err := os.FindProcess(pid)
 	if err != nil {
-		return nil // it has ended
+		return nil // already exited
 	}
 	defer func() { _ = h.Release() }() // frees the handle only
 	if identify(pid, d.path) != name {
@@ -168,22 +163,21 @@ func (d *directory) signal(name string, pid int, sig syscall.Signal) error {
 	return nil
 }
 
-// end ends a process: SIGTERM, and SIGKILL if it takes longer than grace. When it returns nil the process' ports are free: identify misses it
-// as soon as its memory is gone, which is earlier.
-func (d *directory) end(ctx context.Context, name string, pid int, grace time.Duration) error {
+// stop sends SIGTERM to a process, and SIGKILL after grace. When it returns nil, the process's ports are free. It cannot wait with identify, which stops matching earlier, as soon as the process's memory is released.
+func (d *directory) stop(ctx context.Context, name string, pid int, grace time.Duration) error {
 	p, err := mysqld.ProcessOf(pid)
 	if err != nil || identify(pid, d.path) != name {
-		return nil // it has ended
+		return nil // already exited
 	}
 	for _, s := range []struct {
 		sig  syscall.Signal
 		time time.Duration
-	}{{syscall.SIGTERM, grace}, {syscall.SIGKILL, killTime}} {
+	}{{syscall.SIGTERM, grace}, {syscall.SIGKILL, killTimeout}} {
 		if err := d.signal(name, pid, s.sig); err != nil {
 			return err
 		}
 		wait, cancel := context.WithTimeout(ctx, s.time)
-		err := until(wait, pollStep, func() (bool, error) { return !p.Alive(), nil })
+		err := pollUntil(wait, procPollInterval, func() (bool, error) { return !p.Alive(), nil })
 		cancel()
 		if err == nil {
 			return nil
@@ -192,12 +186,12 @@ func (d *directory) end(ctx context.Context, name string, pid int, grace time.Du
 			return ctx.Err()
 		}
 	}
-	return fmt.Errorf("%s (pid %d) does not end even after SIGKILL", name, pid)
+	return fmt.Errorf("%s (pid %d) did not exit after SIGKILL", name, pid)
 }
 
-// until asks cond at once and then each step until it holds, fails, or ctx ends.
-func until(ctx context.Context, step time.Duration, cond func() (bool, error)) error {
-	t := time.NewTicker(step)
+// pollUntil calls cond immediately and then at each interval, until it returns true or an error, or ctx is done.
+func pollUntil(ctx context.Context, interval time.Duration, cond func() (bool, error)) error {
+	t := time.NewTicker(interval)
 	defer t.Stop()
 	for {
 		ok, err := cond()
@@ -212,19 +206,19 @@ func until(ctx context.Context, step time.Duration, cond func() (bool, error)) e
 	}
 }
 
-// tail is the end of a process' log, for a message about its death.
+// tail returns the end of a process's log, for reporting an unexpected exit.
 func (d *directory) tail(p *process) string {
 	f, err := os.Open(d.log(p))
 	if err != nil {
 		return ""
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err == nil && st.Size() > logTail {
-		if _, err := f.Seek(-logTail, io.SeekEnd); err != nil {
+	if st, err := f.Stat(); err == nil && st.Size() > logTailBytes {
+		if _, err := f.Seek(-logTailBytes, io.SeekEnd); err != nil {
 			return ""
 		}
 	}
-	b, err := io.ReadAll(io.LimitReader(f, logTail))
+	b, err := io.ReadAll(io.LimitReader(f, logTailBytes))
 	if err != nil {
 		return ""
 	}

@@ -15,7 +15,7 @@ import (
 // Process is one process of a cluster as `local ps` shows it.
 type Process struct {
 	Name string `json:"name"`
-	// Pid is absent (null) when it does not run.
+	// Pid is nil (JSON null) if the process is not running.
 	Pid        *int   `json:"pid"`
 	Role       string `json:"role"`
 	Cell       string `json:"cell,omitempty"`
@@ -29,20 +29,19 @@ type Process struct {
 	Log      string `json:"log,omitempty"`
 }
 
-// List lists the processes that the cluster should have, running or not. Tablet types are those of the topology if control
-// answers, else those that the tablets were made with. It takes no lock.
+// List returns all configured processes of the cluster, running or not. Tablet types come from the topology if the control node responds; otherwise the initial types are used. It takes no lock.
 func List(ctx context.Context, dir string) ([]Process, error) {
 	d, err := readDir(dir)
 	if err != nil {
 		return nil, err
 	}
-	running, err := d.find()
+	running, err := d.findProcesses()
 	if err != nil {
 		return nil, err
 	}
 	types := map[string]string{}
-	if _, ok := running[RoleControl+"-1"]; ok { // else another cluster's may be at its port
-		types = d.types(ctx)
+	if _, ok := running[RoleControl+"-1"]; ok { // otherwise another cluster may be on its port
+		types = d.tabletTypes(ctx)
 	}
 	var out []Process
 	add := func(p Process) {
@@ -70,7 +69,7 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 
 // readDir reads a cluster's directory without taking its lock.
 func readDir(dir string) (*directory, error) {
-	path, err := absolute(dir)
+	path, err := canonicalPath(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -84,12 +83,12 @@ func readDir(dir string) (*directory, error) {
 	return &directory{path: path, state: s}, nil
 }
 
-// types asks control for the present types; empty if it does not answer.
-func (d *directory) types(ctx context.Context) map[string]string {
+// tabletTypes fetches the current tablet types. The result is empty if the control node does not respond.
+func (d *directory) tabletTypes(ctx context.Context) map[string]string {
 	out := map[string]string{}
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := newAPI(d.state.control()).fleet.ListTablets(ctx, connect.NewRequest(&controlv1.ListTabletsRequest{}))
+	res, err := newControlClient(d.state.control()).fleet.ListTablets(ctx, connect.NewRequest(&controlv1.ListTabletsRequest{}))
 	if err != nil {
 		return out
 	}

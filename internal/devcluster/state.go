@@ -1,9 +1,6 @@
-// Package devcluster runs a whole cluster on this machine: etcd, control, gateways, an agent and a real server for every tablet,
-// each its own process, all of them described by one directory. `pelorus up`, `down` and `local` are its commands.
+// Package devcluster runs a complete cluster on the local machine for development, demos and tests. It implements `pelorus up`, `down` and `local`. etcd, control nodes, gateways, agents and MySQL servers each run as a separate process and listen on 127.0.0.1 only. One directory holds all state.
 //
-// It is for development, demonstrations and tests. It listens on 127.0.0.1 only. Only `up` in the foreground starts again what dies
-// (Supervise); behind --detach nobody does until the next `up` or `local restart`. It never signals a process that it cannot prove
-// to be one of this directory, and removes no file that is not its own.
+// Only a foreground `up` restarts processes that exit (see Cluster.Supervise). With --detach they stay down until the next `up` or `local restart`. The package never signals a process or deletes a file that does not belong to the cluster.
 package devcluster
 
 import (
@@ -21,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// Roles of processes, as `local ps` names them.
+// Process roles, as shown by `local ps`.
 const (
 	RoleTopo    = "topo"
 	RoleControl = "control"
@@ -40,14 +37,13 @@ const (
 	stateFormat = 1
 )
 
-// ErrNoCluster says that the directory holds no cluster.
-var ErrNoCluster = errors.New("there is no local cluster here")
+// ErrNoCluster indicates that the directory contains no cluster.
+var ErrNoCluster = errors.New("no local cluster found")
 
-// ErrBusy says that another command is changing the cluster.
-var ErrBusy = errors.New("another pelorus command is at work on this cluster")
+// ErrBusy indicates that another command is changing the cluster.
+var ErrBusy = errors.New("another pelorus command is modifying this cluster")
 
-// process is one process that the cluster should have. Which process of the machine it is at present is found each time anew
-// (see find), so that nothing here can be out of date.
+// process is the configuration of one cluster process. Its PID is not stored but looked up each time (see findProcesses), so it cannot become stale.
 type process struct {
 	Name     string `json:"name"`
 	Role     string `json:"role"`
@@ -55,48 +51,47 @@ type process struct {
 	Keyspace string `json:"keyspace,omitempty"`
 	Shard    string `json:"shard,omitempty"`
 	Tablet   string `json:"tablet,omitempty"`
-	// Type is the type that the tablet was made with; the topology knows the present one.
+	// Type is the tablet's initial type. The topology has the current one.
 	Type string `json:"type,omitempty"`
-	// Port is the main one: MySQL protocol of a gateway, HTTP of control and agents, etcd's client port.
+	// Port is the main port: MySQL protocol for a gateway, HTTP for control nodes and agents, and the client port for etcd.
 	Port int `json:"port"`
-	// SidePort is a gateway's HTTP port, an agent's server's port, etcd's peer port.
+	// SidePort is the HTTP port of a gateway, the MySQL port of a tablet, or the peer port of etcd.
 	SidePort int `json:"side_port,omitempty"`
-	// Binary runs this role instead of the program that runs `up`.
+	// Binary, if set, is used instead of the binary that runs `up`.
 	Binary string `json:"binary,omitempty"`
 }
 
-// state is what state.json holds. Only the holder of the directory's lock writes it.
+// state is the content of state.json. Only the holder of the directory lock writes it.
 type state struct {
-	Format int           `json:"format"`
-	Spec   shape.Cluster `json:"spec"`
-	// Flavor and Mysqld are what auto was resolved to.
+	Format int          `json:"format"`
+	Spec   shape.Config `json:"spec"`
+	// Flavor and Mysqld are the resolved server flavor and binary.
 	Flavor string `json:"flavor"`
 	Mysqld string `json:"mysqld"`
-	// Etcd lists the endpoints of an etcd that is not ours; empty with an embedded one. Prefix is where our keys are.
+	// Etcd lists the endpoints of an external etcd and is empty for an embedded one. Prefix is the cluster's key prefix.
 	Etcd   []string `json:"etcd,omitempty"`
 	Prefix string   `json:"prefix,omitempty"`
-	// Loaded lists keyspaces whose schema and vschema files were applied; Loading is how far that has come for the present one.
-	Loaded  []string `json:"loaded,omitempty"`
-	Loading *loading `json:"loading,omitempty"`
-	// Stopped says that `down` has ended the cluster, so that nobody starts a part of it again.
+	// Loaded lists the keyspaces whose schema and vschema files have been applied. Loading tracks the keyspace in progress.
+	Loaded  []string        `json:"loaded,omitempty"`
+	Loading *schemaProgress `json:"loading,omitempty"`
+	// Stopped is set by `down` so that the supervisor does not restart processes.
 	Stopped   bool       `json:"stopped,omitempty"`
 	Processes []*process `json:"processes"`
 }
 
-// loading is a schema file that is being applied, statement by statement: Done of them have run on every shard, the next one may have
-// run on some.
-type loading struct {
+// schemaProgress tracks a schema file that is being applied. The first Done statements have run on every shard. The next one may have run on some.
+type schemaProgress struct {
 	Keyspace string `json:"keyspace"`
 	Done     int    `json:"done"`
 }
 
-// directory is a cluster's directory, held by this process.
+// directory is a cluster directory locked by this process.
 type directory struct {
-	path string
-	lock *filelock.Lock
-	made bool // by openDir
-	// secrets says that the file of credentials was made by this run.
-	secrets bool
+	path    string
+	lock    *filelock.Lock
+	created bool // by openDir
+	// createdSecrets is true if this run created the credentials file.
+	createdSecrets bool
 
 	mu    sync.Mutex // guards state.json against concurrent saves
 	state *state
@@ -104,28 +99,28 @@ type directory struct {
 
 // openDir takes the directory's lock. The state is nil if there is none yet.
 func openDir(dir string, create bool) (*directory, error) {
-	made := false
+	created := false
 	if create {
 		_, err := os.Stat(dir)
-		made = errors.Is(err, fs.ErrNotExist)
+		created = errors.Is(err, fs.ErrNotExist)
 		if err := os.MkdirAll(filepath.Join(dir, logsDir), 0o700); err != nil {
-			return nil, fmt.Errorf("make the cluster's directory: %w", err)
+			return nil, fmt.Errorf("create the cluster directory: %w", err)
 		}
 	}
-	path, err := absolute(dir)
+	path, err := canonicalPath(dir)
 	if err != nil {
 		return nil, err
 	}
-	lock, err := filelock.Try(filepath.Join(path, lockFile), 0o600)
+	lock, err := filelock.TryAcquire(filepath.Join(path, lockFile), 0o600)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%s: %w", path, ErrNoCluster)
 	case errors.Is(err, filelock.ErrHeld):
 		return nil, fmt.Errorf("%s: %w", path, ErrBusy)
 	case err != nil:
-		return nil, fmt.Errorf("take the cluster's lock: %w", err)
+		return nil, fmt.Errorf("lock the cluster directory: %w", err)
 	}
-	d := &directory{path: path, lock: lock, made: made}
+	d := &directory{path: path, lock: lock, created: created}
 	if d.state, err = readState(path); err != nil {
 		lock.Unlock()
 		return nil, err
@@ -133,27 +128,27 @@ func openDir(dir string, create bool) (*directory, error) {
 	return d, nil
 }
 
-// absolute resolves links, so that one directory has one name; processes are known by it.
-func absolute(dir string) (string, error) {
+// canonicalPath resolves symlinks so that a directory has exactly one name. Processes are tagged with that name.
+func canonicalPath(dir string) (string, error) {
 	path, err := filepath.Abs(dir)
 	if err != nil {
-		return "", fmt.Errorf("find the cluster's directory: %w", err)
+		return "", fmt.Errorf("resolve the cluster directory: %w", err)
 	}
 	real, err := filepath.EvalSymlinks(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		parent, err := filepath.EvalSymlinks(filepath.Dir(path))
 		if err != nil {
-			return path, nil // neither is there: the name as it is
+			return path, nil // the parent does not exist either
 		}
 		return filepath.Join(parent, filepath.Base(path)), nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("find the cluster's directory: %w", err)
+		return "", fmt.Errorf("resolve the cluster directory: %w", err)
 	}
 	return real, nil
 }
 
-// readState reads state.json; nil without an error if there is none.
+// readState reads state.json. It returns nil and no error if the file does not exist.
 func readState(path string) (*state, error) {
 	b, err := os.ReadFile(filepath.Join(path, stateFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -164,15 +159,15 @@ func readState(path string) (*state, error) {
 	}
 	var s state
 	if err := json.Unmarshal(b, &s); err != nil {
-		return nil, fmt.Errorf("%s is damaged: %w", filepath.Join(path, stateFile), err)
+		return nil, fmt.Errorf("%s is corrupt: %w", filepath.Join(path, stateFile), err)
 	}
 	if s.Format != stateFormat {
-		return nil, fmt.Errorf("%s has format %d, this program knows %d: use the program that made it", filepath.Join(path, stateFile), s.Format, stateFormat)
+		return nil, fmt.Errorf("%s has format %d, but this binary supports format %d; use the binary that created it", filepath.Join(path, stateFile), s.Format, stateFormat)
 	}
 	return &s, nil
 }
 
-// save writes state.json so that a crash leaves the old or the new one.
+// save writes state.json atomically.
 func (d *directory) save() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -186,22 +181,22 @@ func (d *directory) save() error {
 	return nil
 }
 
-// discard removes what openDir and create have made where no cluster came of it.
+// discard removes the files created by openDir and create after cluster creation has failed.
 func (d *directory) discard() error {
-	names := []string{secretsFile + durable.Unfinished, stateFile + durable.Unfinished, lockFile, logsDir}
-	if d.secrets {
+	names := []string{secretsFile + durable.TempSuffix, stateFile + durable.TempSuffix, lockFile, logsDir}
+	if d.createdSecrets {
 		names = append(names, secretsFile)
 	}
 	for _, name := range names {
 		if err := os.Remove(filepath.Join(d.path, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("tidy up: %w", err)
+			return fmt.Errorf("clean up the cluster directory: %w", err)
 		}
 	}
-	if !d.made {
+	if !d.created {
 		return nil
 	}
 	if err := os.Remove(d.path); err != nil {
-		return fmt.Errorf("tidy up: %w", err)
+		return fmt.Errorf("clean up the cluster directory: %w", err)
 	}
 	return nil
 }
@@ -214,7 +209,7 @@ func (d *directory) credentials() string { return filepath.Join(d.path, secretsF
 
 func (d *directory) log(p *process) string { return filepath.Join(d.path, logsDir, p.Name+".log") }
 
-// tabletDir is what the agent is given as its own.
+// tabletDir returns the --dir of a tablet's agent.
 func (d *directory) tabletDir(alias string) string { return filepath.Join(d.path, tabletsDir, alias) }
 
 // byRole returns the processes of a role in their order.
@@ -228,7 +223,7 @@ func (s *state) byRole(role string) []*process {
 	return out
 }
 
-// byName finds a process by its name, an agent also by its tablet's alias; nil if there is none.
+// byName finds a process by name, or an agent by its tablet alias. It returns nil if there is no match.
 func (s *state) byName(name string) *process {
 	i := slices.IndexFunc(s.Processes, func(p *process) bool { return p.Name == name || p.Role == RoleTablet && p.Tablet == name })
 	if i < 0 {
@@ -237,7 +232,7 @@ func (s *state) byName(name string) *process {
 	return s.Processes[i]
 }
 
-// endpoints are the etcd endpoints that roles connect to.
+// endpoints returns the etcd endpoints that the roles connect to.
 func (s *state) endpoints() []string {
 	if len(s.Etcd) > 0 {
 		return s.Etcd

@@ -8,21 +8,19 @@ import (
 )
 
 const (
-	// watchStep is how often a cluster in the foreground is looked at.
-	watchStep = 500 * time.Millisecond
-	// A process that has ended is started again after firstPause; the pause doubles up to lastPause each time that it does not
-	// last for steady.
-	firstPause = time.Second
-	lastPause  = 30 * time.Second
-	steady     = time.Minute
+	// superviseInterval is how often a foreground cluster's processes are checked.
+	superviseInterval = 500 * time.Millisecond
+	// A process that exits is restarted after minRestartDelay. The delay doubles, up to maxRestartDelay, each time the process runs for less than stableUptime.
+	minRestartDelay = time.Second
+	maxRestartDelay = 30 * time.Second
+	stableUptime    = time.Minute
 )
 
-// Supervise starts processes of roles again that have ended, until ctx ends or another command has ended the cluster; it tells of both.
-// Servers are started again by their agents. Call it after Release: other commands may stop, restart and add processes meanwhile.
-func (c *Cluster) Supervise(ctx context.Context, say func(text string)) {
-	w := watch{pauses: map[string]*pause{}, say: say}
-	// The condition never fails: a look that did not work is followed by the next one.
-	_ = until(ctx, watchStep, func() (bool, error) {
+// Supervise restarts Pelorus processes that exit, and reports each exit and restart. MySQL servers are restarted by their agents. It returns when ctx is done or another command stops the cluster. Call it after Release, so that other commands can stop, restart and add processes.
+func (c *Cluster) Supervise(ctx context.Context, report func(text string)) {
+	w := supervisor{backoffs: map[string]*restartBackoff{}, report: report}
+	// The condition never returns an error: a failed check is retried at the next interval.
+	_ = pollUntil(ctx, superviseInterval, func() (bool, error) {
 		d, err := readDir(c.Dir)
 		if err != nil {
 			return errors.Is(err, ErrNoCluster), nil
@@ -30,80 +28,80 @@ func (c *Cluster) Supervise(ctx context.Context, say func(text string)) {
 		if d.state.Stopped {
 			return true, nil
 		}
-		running, err := d.find()
+		running, err := d.findProcesses()
 		if err == nil {
-			w.look(d, running, time.Now())
+			w.check(d, running, time.Now())
 		}
 		return false, nil
 	})
 }
 
-// watch is what Supervise remembers.
-type watch struct {
-	pauses map[string]*pause
-	say    func(string)
+// supervisor holds the state of Supervise.
+type supervisor struct {
+	backoffs map[string]*restartBackoff
+	report   func(string)
 }
 
-// pause is the time until a process is started again.
-type pause struct {
-	gone   bool
-	length time.Duration
-	until  time.Time // start it then
-	since  time.Time // it was started then
+// restartBackoff tracks the restart delay of one process.
+type restartBackoff struct {
+	down      bool
+	delay     time.Duration
+	restartAt time.Time // earliest next start
+	startedAt time.Time // most recent start
 }
 
-// ended notes that a process does not run, and says whether that is news.
-func (p *pause) ended(now time.Time) bool {
-	if p.gone {
+// markExited records that the process is not running and reports whether this is a new exit.
+func (p *restartBackoff) markExited(now time.Time) bool {
+	if p.down {
 		return false
 	}
-	p.length = min(max(firstPause, 2*p.length), lastPause)
-	if now.Sub(p.since) >= steady {
-		p.length = firstPause
+	p.delay = min(max(minRestartDelay, 2*p.delay), maxRestartDelay)
+	if now.Sub(p.startedAt) >= stableUptime {
+		p.delay = minRestartDelay
 	}
-	p.gone, p.until = true, now.Add(p.length)
+	p.down, p.restartAt = true, now.Add(p.delay)
 	return true
 }
 
-// runs notes that a process runs.
-func (p *pause) runs(now time.Time) {
-	if p.gone {
-		p.gone, p.since = false, now
+// markRunning records that the process is running.
+func (p *restartBackoff) markRunning(now time.Time) {
+	if p.down {
+		p.down, p.startedAt = false, now
 	}
 }
 
-// look notes what runs and starts what is due.
-func (w *watch) look(d *directory, running found, now time.Time) {
+// check records which processes are running and restarts those whose delay has elapsed.
+func (w *supervisor) check(d *directory, running pidMap, now time.Time) {
 	for _, p := range d.state.Processes {
-		at := w.pauses[p.Name]
-		if at == nil {
-			at = &pause{since: now}
-			w.pauses[p.Name] = at
+		backoff := w.backoffs[p.Name]
+		if backoff == nil {
+			backoff = &restartBackoff{startedAt: now}
+			w.backoffs[p.Name] = backoff
 		}
 		if _, ok := running[p.Name]; ok {
-			at.runs(now)
+			backoff.markRunning(now)
 			continue
 		}
-		if at.ended(now) {
-			w.say(fmt.Sprintf("%s has ended (its log: %s); it is started again in %v", p.Name, d.log(p), at.length))
+		if backoff.markExited(now) {
+			w.report(fmt.Sprintf("%s exited (see %s); restarting in %v", p.Name, d.log(p), backoff.delay))
 		}
-		if now.Before(at.until) {
+		if now.Before(backoff.restartAt) {
 			continue
 		}
-		switch started, err := startAgain(d.path, p.Name); {
-		case errors.Is(err, ErrBusy): // another command is at work, perhaps on this very process
+		switch started, err := restartIfDown(d.path, p.Name); {
+		case errors.Is(err, ErrBusy): // another command may be restarting this process
 		case err != nil:
-			at.gone = false // the next look counts another end
-			w.say(fmt.Sprintf("%s: %v", p.Name, err))
+			backoff.down = false // count this as another exit
+			w.report(fmt.Sprintf("%s: %v", p.Name, err))
 		case started:
-			at.runs(now)
-			w.say(p.Name + " was started again")
+			backoff.markRunning(now)
+			w.report(p.Name + " restarted")
 		}
 	}
 }
 
-// startAgain starts a process unless it runs or the cluster was ended since it was looked at.
-func startAgain(dir, name string) (started bool, err error) {
+// restartIfDown starts a process unless it is running or the cluster has been stopped since the last check.
+func restartIfDown(dir, name string) (started bool, err error) {
 	d, err := openDir(dir, false)
 	if err != nil {
 		return false, err
@@ -112,7 +110,7 @@ func startAgain(dir, name string) (started bool, err error) {
 	if d.state == nil || d.state.Stopped {
 		return false, nil
 	}
-	running, err := d.find()
+	running, err := d.findProcesses()
 	if err != nil {
 		return false, err
 	}

@@ -16,14 +16,13 @@ import (
 )
 
 const (
-	// roleTime is how long a role may take until it answers; serversTime how long all servers may take to be initialised and
-	// started: a second or two each when they have to be made from nothing on a slow disk.
-	roleTime    = 30 * time.Second
-	serversTime = 3 * time.Minute
-	// askStep is how often a condition is looked at that costs a request.
-	askStep = 50 * time.Millisecond
-	// abandonTime is how long the end of a start that failed may take.
-	abandonTime = 2 * time.Minute
+	// roleStartTimeout limits the wait for a role to respond. serversStartTimeout limits initializing and starting all MySQL servers, which takes a second or two each on a slow disk.
+	roleStartTimeout    = 30 * time.Second
+	serversStartTimeout = 3 * time.Minute
+	// requestPollInterval is the interval for checks that need a request.
+	requestPollInterval = 50 * time.Millisecond
+	// cleanupTimeout limits stopping the processes after a failed start.
+	cleanupTimeout = 2 * time.Minute
 )
 
 // Cluster is a local cluster that has been started.
@@ -34,17 +33,17 @@ type Cluster struct {
 	Etcd    []string
 	Flavor  string
 	Mysqld  string
-	// Shards are KEYSPACE/SHARD, in the order of the spec.
+	// Shards lists KEYSPACE/SHARD names in configuration order.
 	Shards []string
-	// Servers is how many there are.
+	// Servers is the number of MySQL servers.
 	Servers int
 	Took    time.Duration
 
 	dir *directory
 }
 
-// exit is a process that we are the parent of.
-type exit struct {
+// child is a process started by this one.
+type child struct {
 	name string
 	done <-chan struct{}
 }
@@ -52,25 +51,23 @@ type exit struct {
 // starter brings a cluster up.
 type starter struct {
 	d     *directory
-	say   func(format string, args ...any)
+	logf  func(format string, args ...any)
 	began time.Time
 
-	// idle says that nothing of the cluster ran when we began.
-	idle bool
+	// wasStopped is true if no process of the cluster was running initially.
+	wasStopped bool
 
-	mu   sync.Mutex
-	gone []exit
+	mu       sync.Mutex
+	children []child
 }
 
-// Up starts what does not run of the cluster in the directory, makes it first if there is none, and returns when every shard answers
-// through the gateway. It tells of its progress on w. When it fails or ctx ends, and nothing ran before, it ends what it has started;
-// the data stays, for another try or Down.
+// Up creates the cluster if necessary, starts the processes that are not running, and returns when every shard is reachable through the gateway. It writes progress to w. If it fails or ctx is canceled and the cluster was stopped before, it stops the processes it started. The data is kept for another attempt or for Down.
 func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	st := &starter{began: time.Now()}
-	var sayMu sync.Mutex
-	st.say = func(format string, args ...any) {
-		sayMu.Lock()
-		defer sayMu.Unlock()
+	var logMu sync.Mutex
+	st.logf = func(format string, args ...any) {
+		logMu.Lock()
+		defer logMu.Unlock()
 		fmt.Fprintf(w, "%6.1fs  %s\n", time.Since(st.began).Seconds(), fmt.Sprintf(format, args...))
 	}
 	d, err := openDir(o.Dir, true)
@@ -80,7 +77,7 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	o.Dir = d.path
 	st.d = d
 	if err := st.up(ctx, o); err != nil {
-		err = st.abandon(ctx, err)
+		err = st.cleanUpFailedStart(ctx, err)
 		d.close()
 		return nil, err
 	}
@@ -95,39 +92,38 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	return c, nil
 }
 
-// Release lets other commands work on the cluster. The processes go on.
+// Release unlocks the cluster for other commands. Its processes keep running.
 func (c *Cluster) Release() { c.dir.close() }
 
-// abandon leaves, after a start that failed, nothing behind that was not there before: no process, and no directory if there
-// never was a cluster in it.
-func (st *starter) abandon(ctx context.Context, cause error) error {
+// cleanUpFailedStart stops the processes of a failed start. It also removes the directory if it never contained a cluster.
+func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
-		cause = fmt.Errorf("the start was interrupted: %w", context.Cause(ctx))
+		cause = fmt.Errorf("startup was interrupted: %w", context.Cause(ctx))
 	}
 	if _, err := os.Stat(st.d.statePath()); errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(cause, st.d.discard())
 	}
-	if !st.idle || len(st.gone) == 0 {
+	if !st.wasStopped || len(st.children) == 0 {
 		return cause
 	}
-	st.say("ending what was started")
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
+	st.logf("stopping the started processes")
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	if _, err := st.d.stopAll(end); err != nil {
+	if _, err := st.d.stopAll(stopCtx); err != nil {
 		return errors.Join(cause, err)
 	}
-	return fmt.Errorf("%w\nthe data stays in %s: `pelorus up` continues with it, `pelorus down --purge` removes it (both with --dir)", cause, st.d.path)
+	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with `pelorus down --purge` (pass the same --dir)", cause, st.d.path)
 }
 
 func (st *starter) up(ctx context.Context, o Options) error {
 	d := st.d
-	running, err := d.find()
+	running, err := d.findProcesses()
 	if err != nil {
 		return err
 	}
-	st.idle = len(running) == 0
+	st.wasStopped = len(running) == 0
 	alloc := newAllocator(d.statePath(), d.state)
-	defer alloc.close() // when everything listens
+	defer alloc.close() // hold the ports until all processes listen
 	if err := d.prepare(ctx, o, alloc, running); err != nil {
 		return err
 	}
@@ -135,28 +131,28 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.startTopo(ctx, running); err != nil {
 		return err
 	}
-	// Everything else may start at once: each role waits by itself for what it needs.
+	// The remaining roles can start concurrently, because each waits for its own dependencies.
 	for _, role := range []string{RoleTablet, RoleControl} {
 		if err := st.startRole(role, running); err != nil {
 			return err
 		}
 	}
-	api := newAPI(s.control())
-	if err := st.await(ctx, roleTime, s.byRole(RoleControl), "control answers", func(ctx context.Context, p *process) error { return newAPI(addr(p)).ready(ctx) }); err != nil {
+	api := newControlClient(s.control())
+	if err := st.await(ctx, roleStartTimeout, s.byRole(RoleControl), "the control node is ready", func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) }); err != nil {
 		return err
 	}
-	st.say("control ready")
+	st.logf("control ready")
 	if err := st.createKeyspaces(ctx, api); err != nil {
 		return err
 	}
 	if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
 		return err
 	}
-	st.say("%d servers run (%s)", len(s.byRole(RoleTablet)), s.Flavor)
+	st.logf("%d servers running (%s)", len(s.byRole(RoleTablet)), s.Flavor)
 	if err := st.startRole(RoleGateway, running); err != nil {
 		return err
 	}
-	if err := st.openShards(ctx, api); err != nil {
+	if err := st.ensurePrimaries(ctx, api); err != nil {
 		return err
 	}
 	if err := st.load(ctx, api); err != nil {
@@ -165,23 +161,23 @@ func (st *starter) up(ctx context.Context, o Options) error {
 	if err := st.awaitShards(ctx); err != nil {
 		return err
 	}
-	st.say("every shard answers through the gateway")
+	st.logf("all shards are reachable through the gateway")
 	return nil
 }
 
-func (st *starter) startTopo(ctx context.Context, running found) error {
+func (st *starter) startTopo(ctx context.Context, running pidMap) error {
 	if err := st.startRole(RoleTopo, running); err != nil {
 		return err
 	}
-	if err := st.await(ctx, roleTime, st.d.state.byRole(RoleTopo), "etcd answers", etcdAnswers); err != nil {
+	if err := st.await(ctx, roleStartTimeout, st.d.state.byRole(RoleTopo), "etcd is ready", checkEtcd); err != nil {
 		return err
 	}
-	st.say("topology ready (etcd at %s)", strings.Join(st.d.state.endpoints(), ","))
+	st.logf("topology ready (etcd at %s)", strings.Join(st.d.state.endpoints(), ","))
 	return nil
 }
 
-// startRole starts the processes of a role that do not run.
-func (st *starter) startRole(role string, running found) error {
+// startRole starts those processes of a role that are not running.
+func (st *starter) startRole(role string, running pidMap) error {
 	for _, p := range st.d.state.byRole(role) {
 		if _, ok := running[p.Name]; ok {
 			continue
@@ -196,7 +192,7 @@ func (st *starter) startRole(role string, running found) error {
 func (st *starter) startOne(p *process) error {
 	if p.Role == RoleTablet {
 		if err := os.MkdirAll(st.d.tabletDir(p.Tablet), 0o700); err != nil {
-			return fmt.Errorf("make the directory of %s: %w", p.Tablet, err)
+			return fmt.Errorf("create the directory of %s: %w", p.Tablet, err)
 		}
 	}
 	done, err := st.d.start(p, st.d.args(p))
@@ -205,27 +201,27 @@ func (st *starter) startOne(p *process) error {
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.gone = append(st.gone, exit{name: p.Name, done: done})
+	st.children = append(st.children, child{name: p.Name, done: done})
 	return nil
 }
 
-// ended says whether a process that we started has ended.
-func (st *starter) ended(name string) bool {
+// hasExited reports whether a child process has exited.
+func (st *starter) hasExited(name string) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	i := slices.IndexFunc(st.gone, func(e exit) bool { return e.name == name })
+	i := slices.IndexFunc(st.children, func(e child) bool { return e.name == name })
 	if i < 0 {
 		return false
 	}
 	select {
-	case <-st.gone[i].done:
+	case <-st.children[i].done:
 		return true
 	default:
 		return false
 	}
 }
 
-// await waits until the condition holds for every process; it fails at once when one of them has ended.
+// await waits until cond succeeds for every process. It fails immediately if one of them exits.
 func (st *starter) await(ctx context.Context, limit time.Duration, all []*process, what string, cond func(context.Context, *process) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -233,9 +229,9 @@ func (st *starter) await(ctx context.Context, limit time.Duration, all []*proces
 	for _, p := range all {
 		g.Go(func() error {
 			var last error
-			err := until(ctx, askStep, func() (bool, error) {
-				if st.ended(p.Name) {
-					return false, fmt.Errorf("%s ended at its start; the end of %s:\n%s", p.Name, st.d.log(p), st.d.tail(p))
+			err := pollUntil(ctx, requestPollInterval, func() (bool, error) {
+				if st.hasExited(p.Name) {
+					return false, fmt.Errorf("%s exited during startup; last lines of %s:\n%s", p.Name, st.d.log(p), st.d.tail(p))
 				}
 				if err := cond(ctx, p); err != nil {
 					if ctx.Err() == nil {
@@ -254,10 +250,9 @@ func (st *starter) await(ctx context.Context, limit time.Duration, all []*proces
 	return g.Wait()
 }
 
-// awaitServers waits until the servers of some agents answer. A server that `down` stopped stays stopped when its agent starts
-// again, until somebody says otherwise: here.
+// awaitServers waits until the servers of the given tablets respond. It starts stopped servers explicitly, because an agent does not restart a server that `down` has stopped.
 func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
-	return st.await(ctx, serversTime, tablets, "the server answers", func(ctx context.Context, p *process) error {
+	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready", func(ctx context.Context, p *process) error {
 		s, err := agentStatus(ctx, p)
 		if err != nil {
 			return err
@@ -267,13 +262,13 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 				return err
 			}
 		}
-		return serverAnswers(ctx, p)
+		return checkServer(ctx, p)
 	})
 }
 
 func addr(p *process) string { return fmt.Sprintf("127.0.0.1:%d", p.Port) }
 
-// shards are the cluster's shards as KEYSPACE/SHARD in the order in which they were planned.
+// shards returns the cluster's shards as KEYSPACE/SHARD, in the order they were planned.
 func (s *state) shards() []string {
 	var out []string
 	for _, p := range s.byRole(RoleTablet) {

@@ -1,7 +1,6 @@
-// Package durable writes small files so that a loss of power leaves the old or the new one, and never a part.
+// Package atomicfile replaces small files atomically and durably. After a power loss a file has either its old or its new contents.
 //
-// It makes no directories and keeps no earlier versions. Of two who write the same file at the same time nobody knows who wins: callers
-// take turns.
+// It does not create directories. Callers must serialize writes to the same path.
 package durable
 
 import (
@@ -11,13 +10,12 @@ import (
 	"path/filepath"
 )
 
-// Unfinished is what a path ends in while its file is being written, and afterwards if that was broken off.
-const Unfinished = ".new"
+// TempSuffix is appended to the path of the temporary file, which remains if a write is interrupted.
+const TempSuffix = ".new"
 
-// Write replaces a file by way of PATH.new, and returns when the content and the name are on the disk. After an error either
-// file may be there.
+// Write writes PATH.new and renames it to path. It returns when the contents and the directory entry are on disk. After an error, path may hold either version.
 func Write(path string, content []byte, mode fs.FileMode) error {
-	tmp := path + Unfinished
+	tmp := path + TempSuffix
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
 	if err != nil {
 		return err
@@ -32,11 +30,11 @@ func Write(path string, content []byte, mode fs.FileMode) error {
 	if err := os.Rename(tmp, path); err != nil {
 		return err
 	}
-	return FlushDir(filepath.Dir(path))
+	return SyncDir(filepath.Dir(path))
 }
 
-// FlushDir returns when the names in a directory are on the disk.
-func FlushDir(dir string) error {
+// SyncDir flushes a directory's entries to disk.
+func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
 		return err

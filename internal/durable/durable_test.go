@@ -8,7 +8,7 @@ import (
 
 func TestWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.json")
-	// The remains of one that was broken off, longer than what is written now.
+	// Simulate an interrupted write that was longer than the new contents.
 	if err := os.WriteFile(path+".new", []byte("half of something longer"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -21,14 +21,14 @@ func TestWrite(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(path + ".new"); !os.IsNotExist(err) {
-		t.Errorf("something is left: %v", err)
+		t.Errorf("the temporary file remains: %v", err)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
 }
 
-// TestWriteFails: what cannot be written leaves the old file as it was.
+// TestWriteFails verifies that a failed write leaves the old file intact.
 func TestWriteFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.json")
 	if err := Write(path, []byte("old"), 0o600); err != nil {
@@ -38,12 +38,12 @@ func TestWriteFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := Write(path, []byte("new"), 0o600); err == nil {
-		t.Error("it was written into a directory")
+		t.Error("Write succeeded although the temporary path is a directory")
 	}
 	if b, err := os.ReadFile(path); err != nil || string(b) != "old" {
 		t.Errorf("got %q, %v", b, err)
 	}
 	if err := Write(filepath.Join(path, "x"), nil, 0o600); err == nil {
-		t.Error("a file became a directory")
+		t.Error("Write succeeded although the parent is a file")
 	}
 }

@@ -44,13 +44,12 @@ func codeNames(t *testing.T, fset *token.FileSet) map[string]Code {
 	return out
 }
 
-// TestCallers finds every errcode.New and errcode.Wrap of the project and counts its arguments, as vet does for Printf: the text of
-// a code has a fixed number of places. A code that nobody names is one that the documentation promises and nobody ever sees.
+// TestCallers checks the argument count of every errcode.New and errcode.Wrap call in the project, as vet does for Printf. It also reports unused codes, which would be documented but never returned.
 func TestCallers(t *testing.T) {
 	fset := token.NewFileSet()
 	names := codeNames(t, fset)
 	if len(names) != len(All()) {
-		t.Errorf("%d constants, %d rows", len(names), len(All()))
+		t.Errorf("%d constants, %d registry entries", len(names), len(All()))
 	}
 	checked := 0
 	named := map[string]bool{}
@@ -90,12 +89,12 @@ func TestCallers(t *testing.T) {
 	}
 	for name, code := range names {
 		if !named[name] {
-			t.Errorf("nobody answers with %s (errcode.%s)", code, name)
+			t.Errorf("%s (errcode.%s) is never used", code, name)
 		}
 	}
 }
 
-// checkCall checks one call, and says whether it was one of those.
+// checkCall checks one call and reports whether it was a call to errcode.New or errcode.Wrap.
 func checkCall(t *testing.T, fset *token.FileSet, names map[string]Code, call *ast.CallExpr) bool {
 	fn, ok := selector(call.Fun)
 	if !ok || fn != "New" && fn != "Wrap" || len(call.Args) == 0 || call.Ellipsis.IsValid() {
@@ -117,7 +116,7 @@ func checkCall(t *testing.T, fset *token.FileSet, names map[string]Code, call *a
 	}
 	in, ok := Lookup(code)
 	if !ok {
-		t.Errorf("%s: errcode.%s has no row", at, name)
+		t.Errorf("%s: errcode.%s has no registry entry", at, name)
 	} else if given != len(in.Args) && (fn != "Wrap" || given != len(in.Args)-1) {
 		t.Errorf("%s: errcode.%s takes %d arguments %q, %d are given", at, name, len(in.Args), in.Args, given)
 	}

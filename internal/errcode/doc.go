@@ -5,18 +5,18 @@ import (
 	"strings"
 )
 
-// Markdown writes the registry as the document docs/errors.md.
+// Markdown renders the registry as the content of docs/errors.md.
 func Markdown() string {
 	var b strings.Builder
-	b.WriteString("# Errors of Pelorus\n\n")
-	b.WriteString("Errors of the servers reach the client as they are. Pelorus' own begin with `PLR` and a number. \"Again\" says that nothing was\n")
-	b.WriteString("done and the same statement (inside a transaction: the whole transaction) may be sent again. \"Closes\" says that the\n")
-	b.WriteString("gateway ends the connection after it. This file is written from the registry in `internal/errcode`\n")
+	b.WriteString("# Pelorus errors\n\n")
+	b.WriteString("MySQL and MariaDB errors reach the client unchanged. Errors raised by Pelorus begin with `PLR` and a number. \"Retryable\" means that\n")
+	b.WriteString("the statement had no effect and can be retried (inside a transaction, retry the whole transaction). \"Closes the connection\" means that the\n")
+	b.WriteString("gateway disconnects the client after sending the error. This file is generated from the registry in `internal/errcode`\n")
 	b.WriteString("(`go test ./internal/errcode -rewrite`).\n")
 	for _, a := range areas() {
 		fmt.Fprintf(&b, "\n## %s\n", a.title)
-		for i := range a.rows {
-			a.rows[i].markdown(&b)
+		for i := range a.entries {
+			a.entries[i].markdown(&b)
 		}
 	}
 	return b.String()
@@ -34,15 +34,15 @@ func (in *Info) markdown(b *strings.Builder) {
 	fmt.Fprintf(b, "\n### %v\n`%s`\n\n", in.Code, text)
 	fmt.Fprintf(b, "MySQL %d, SQLSTATE %s, API `%s`", in.Errno, in.State, in.RPC)
 	if in.Retry {
-		b.WriteString(", again")
+		b.WriteString(", retryable")
 	}
 	if in.Closes {
-		b.WriteString(", closes")
+		b.WriteString(", closes the connection")
 	}
-	fmt.Fprintf(b, ". %s *Cure*: %s\n", in.Cause, in.Cure)
+	fmt.Fprintf(b, ". %s *Hint*: %s\n", in.Cause, in.Hint)
 }
 
-// String is the code's name as Connect and gRPC write it.
+// String returns the name of the code as Connect and gRPC spell it.
 func (c RPC) String() string {
 	switch c {
 	case Canceled:

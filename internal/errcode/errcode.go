@@ -1,11 +1,8 @@
-// Package errcode is the registry of Pelorus' own errors: each has a number (PLR1203), the MySQL errno and SQLSTATE that
-// a client of the gateway sees, the code that an API client sees, whether trying again can help, its cause and its cure.
+// Package errcode is the registry of errors raised by Pelorus. Each entry has a code (such as PLR1203), the MySQL errno and SQLSTATE for gateway clients, the status code for API clients, a retryable flag, a cause and a hint. docs/errors.md is generated from the registry.
 //
-// It does not carry the errors of the servers (those reach the client as they are), and it performs no I/O: who
-// answers a client decides what is sent. docs/errors.md is written from this registry.
+// Errors from MySQL and MariaDB servers are not registered here. They reach the client unchanged.
 //
-// To add an error: a constant and a row in the file of its area (statement.go, name.go, ...), then
-// "go test ./internal/errcode -rewrite" writes the documentation. Numbers are never used again for something else.
+// To add an error, add a constant and an entry to the file for its area (statement.go, name.go, ...). Then run "go test ./internal/errcode -rewrite" to regenerate the documentation. Never reuse a code for a different error.
 package errcode
 
 import (
@@ -15,16 +12,15 @@ import (
 	"strings"
 )
 
-// Code is the number of one of Pelorus' errors, 1000 to 9999. Zero is no error of Pelorus'.
+// Code identifies a Pelorus error. Valid codes are 1000 to 9999; zero means the error is not from Pelorus.
 type Code uint16
 
-// String is the form in which people see a code: PLR and four digits.
+// String returns the code as users see it: PLR followed by four digits.
 func (c Code) String() string {
 	return "PLR" + strconv.FormatUint(uint64(c)+10000, 10)[1:]
 }
 
-// RPC is the code by which an API client (gRPC, Connect) knows an error. The numbers are gRPC's, so a conversion to
-// the code type of a transport is enough.
+// RPC is the status code that an API client (gRPC or Connect) receives. The values match those of gRPC, so they convert directly to a transport's code type.
 type RPC uint32
 
 // The gRPC status codes that Pelorus uses.
@@ -47,38 +43,36 @@ const (
 	Unauthenticated    RPC = 16
 )
 
-// Info is a row of the registry.
+// Info is an entry in the registry.
 type Info struct {
 	Code  Code
-	Errno uint16 // MySQL's number, as drivers know it
+	Errno uint16 // MySQL error number
 	State string // SQLSTATE, five characters
 	RPC   RPC
-	// Retry says that nothing of the statement was done and that the same statement (or, inside a transaction, the whole
-	// transaction) may be sent again with hope.
+	// Retry is true if the statement had no effect and a retry may succeed. Inside a transaction, the client must retry the whole transaction.
 	Retry bool
-	// Closes says that the gateway ends the connection after sending the error.
+	// Closes is true if the gateway closes the connection after sending the error.
 	Closes bool
-	// Text is a format with one %v, %s, %d or %q for each of Args.
+	// Text is a format string with one %v, %s, %d or %q for each element of Args.
 	Text string
-	// Args names what is put into Text, for the documentation.
+	// Args names the arguments of Text for the documentation.
 	Args  []string
 	Cause string
-	Cure  string
+	Hint  string
 }
 
 // Error is an error with a code. It is immutable.
 type Error struct {
-	info *Info
-	text string
-	err  error
-	said bool // the text already has the cause's
+	info        *Info
+	text        string
+	err         error
+	causeInText bool // text already includes err's message
 }
 
-// New makes an error of the code; args fill the text of its row. A code that is not registered gives PLR1900.
+// New creates an error with the given code, formatting the registered text with args. An unregistered code yields PLR1900.
 func New(code Code, args ...any) error { return build(code, nil, args) }
 
-// Wrap is New with a cause, which errors.Is and errors.As see. Its text is appended, or takes the place of the last
-// argument if that is left out. A nil err makes it New.
+// Wrap is like New but records a cause for errors.Is and errors.As. The cause's message is used as the last argument if the caller omits that argument, and is appended otherwise. With a nil err, Wrap is equivalent to New.
 func Wrap(code Code, err error, args ...any) error { return build(code, err, args) }
 
 func build(code Code, err error, args []any) *Error {
@@ -90,7 +84,7 @@ func build(code Code, err error, args []any) *Error {
 	e := &Error{info: info, text: info.Text, err: err}
 	if err != nil && len(args) == len(info.Args)-1 {
 		args = append(args[:len(args):len(args)], err.Error())
-		e.said = true
+		e.causeInText = true
 	}
 	if len(args) > 0 || len(info.Args) > 0 {
 		e.text = fmt.Sprintf(info.Text, args...)
@@ -98,13 +92,13 @@ func build(code Code, err error, args []any) *Error {
 	return e
 }
 
-// Error is the whole text that a client sees: "PLR1001: ...", with the cause behind it.
+// Error returns the full message that a client sees: "PLR1001: ...", followed by the cause.
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString(e.info.Code.String())
 	b.WriteString(": ")
 	b.WriteString(e.text)
-	if e.err != nil && !e.said {
+	if e.err != nil && !e.causeInText {
 		b.WriteString(": ")
 		b.WriteString(e.err.Error())
 	}
@@ -117,7 +111,7 @@ func (e *Error) Unwrap() error { return e.err }
 // Code returns the error's number.
 func (e *Error) Code() Code { return e.info.Code }
 
-// Errno returns MySQL's number.
+// Errno returns the MySQL error number.
 func (e *Error) Errno() uint16 { return e.info.Errno }
 
 // State returns the SQLSTATE, five characters.
@@ -126,13 +120,13 @@ func (e *Error) State() string { return e.info.State }
 // RPC returns the code for API clients.
 func (e *Error) RPC() RPC { return e.info.RPC }
 
-// Retry says whether the same request may be sent again with hope, nothing of it having been done.
+// Retry reports whether the request had no effect and a retry may succeed.
 func (e *Error) Retry() bool { return e.info.Retry }
 
-// Closes says whether the gateway ends the connection after this error.
+// Closes reports whether the gateway closes the connection after this error.
 func (e *Error) Closes() bool { return e.info.Closes }
 
-// Text returns the text without the code, and without the cause unless that stands in it.
+// Text returns the message without the code. It includes the cause only if the cause was used as a format argument.
 func (e *Error) Text() string { return e.text }
 
 // Is makes errors.Is(err, errcode.New(code)) compare by code alone.
@@ -141,14 +135,14 @@ func (e *Error) Is(target error) bool {
 	return ok && t.info.Code == e.info.Code
 }
 
-// Of returns the outermost error of Pelorus' in err's chain.
+// Of returns the outermost *Error in err's chain.
 func Of(err error) (*Error, bool) {
 	var e *Error
 	ok := errors.As(err, &e)
 	return e, ok
 }
 
-// Has says whether err's chain has an error with the code.
+// Has reports whether err's chain contains an error with the given code.
 func Has(err error, code Code) bool {
 	for e, ok := Of(err); ok; e, ok = Of(e.err) {
 		if e.info.Code == code {
@@ -158,8 +152,7 @@ func Has(err error, code Code) bool {
 	return false
 }
 
-// Force returns err itself if it has a code, and otherwise PLR1900 around it, so that whoever answers a client has
-// always something to send. Force(nil) is nil.
+// Force returns the *Error in err's chain, or wraps err in PLR1900 if there is none, so that the caller always has a code to send to the client. Force(nil) returns nil.
 func Force(err error) *Error {
 	if err == nil {
 		return nil

@@ -11,16 +11,16 @@ import (
 	"testing"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write docs/errors.md anew from the registry")
+var rewrite = flag.Bool("rewrite", false, "regenerate docs/errors.md from the registry")
 
 var verb = regexp.MustCompile(`%[a-z]`)
 
-func TestRegistryRows(t *testing.T) {
+func TestRegistryEntries(t *testing.T) {
 	state := regexp.MustCompile(`^[0-9A-Z]{5}$`)
 	seen := map[Code]bool{}
 	for _, a := range areas() {
 		last := a.first - 1
-		for _, in := range a.rows {
+		for _, in := range a.entries {
 			if in.Code <= last || in.Code >= a.first+100 {
 				t.Errorf("%v: must be above %v and within %v to %v", in.Code, last, a.first, a.first+99)
 			}
@@ -29,7 +29,7 @@ func TestRegistryRows(t *testing.T) {
 				t.Errorf("%v: registered twice", in.Code)
 			}
 			seen[in.Code] = true
-			// MariaDB's client library takes the numbers of clients, 2000 to 2999 and 5000 to 5999, for a broken packet when a server sends them.
+			// MariaDB's client library reports a malformed packet if a server sends a client error number (2000 to 2999 or 5000 to 5999).
 			if in.Errno < 1000 || in.Errno/1000 == 2 || in.Errno/1000 == 5 || !state.MatchString(in.State) {
 				t.Errorf("%v: errno %d, SQLSTATE %q", in.Code, in.Errno, in.State)
 			}
@@ -39,19 +39,19 @@ func TestRegistryRows(t *testing.T) {
 			if n := len(verb.FindAllString(in.Text, -1)); n != len(in.Args) {
 				t.Errorf("%v: text has %d verbs, Args names %d", in.Code, n, len(in.Args))
 			}
-			for what, s := range map[string]string{"text": in.Text, "cause": in.Cause, "cure": in.Cure} {
+			for what, s := range map[string]string{"text": in.Text, "cause": in.Cause, "hint": in.Hint} {
 				if s == "" || strings.ContainsAny(s, "\n\t") {
 					t.Errorf("%v: %s %q is empty or has line breaks", in.Code, what, s)
 				}
 			}
 			if len(in.Text) > 200 {
-				t.Errorf("%v: text of %d bytes; clients cut messages at 512 with what is put in", in.Code, len(in.Text))
+				t.Errorf("%v: text has %d bytes; clients truncate the formatted message at 512", in.Code, len(in.Text))
 			}
 		}
 	}
 }
 
-// An outcome that is not known must look to drivers like a commit that went wrong, never like a failed statement, and must not invite a retry.
+// Drivers must see an unknown outcome as an error during commit, never as a failed statement. The error must not be retryable.
 func TestUnknownOutcomes(t *testing.T) {
 	for _, c := range []Code{OutcomeUnknown, OutcomeUnknownClose} {
 		in, ok := Lookup(c)
@@ -85,7 +85,7 @@ func TestNewOfWrap(t *testing.T) {
 		t.Error("errors.Is does not compare by code")
 	}
 	if _, ok := Of(io.EOF); ok {
-		t.Error("a foreign error has a code")
+		t.Error("a non-Pelorus error has a code")
 	}
 	nested := Wrap(TxnRolledBack, Wrap(NoReplica, nil, "rdonly", "commerce/0"), "new primary")
 	if !Has(nested, NoReplica) || !Has(nested, TxnRolledBack) || Has(nested, NoPrimary) || Has(nil, NoPrimary) {

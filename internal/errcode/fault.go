@@ -1,15 +1,15 @@
 package errcode
 
-// Faults of Pelorus itself.
+// Internal errors, which indicate a bug in Pelorus.
 const (
 	InternalFault Code = 1900 // detail
 )
 
-func faultRows() []Info {
+func internalErrors() []Info {
 	return []Info{
 		{Code: InternalFault, Errno: 1105, State: "HY000", RPC: Internal,
 			Text: "internal error: %s", Args: []string{"detail"},
-			Cause: "Something that should not happen did. The log has more.",
-			Cure:  "Please report it, with the log lines of that time."},
+			Cause: "Pelorus encountered an unexpected condition. The log has more details.",
+			Hint:  "Please report a bug and include the log lines from the time of the error."},
 	}
 }

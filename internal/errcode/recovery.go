@@ -1,20 +1,20 @@
 package errcode
 
-// The orchestrator: what people decide about it, and its recoveries.
+// Errors about orchestrator policy and recoveries.
 const (
-	HookRefused   Code = 2101 // hook, why
-	PolicyInvalid Code = 2102 // what
+	HookRefused   Code = 2101 // hook, reason
+	PolicyInvalid Code = 2102 // detail
 )
 
-func recoveryRows() []Info {
+func recoveryErrors() []Info {
 	return []Info{
 		{Code: HookRefused, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
-			Text: "hook %s does not allow the recovery: %s", Args: []string{"hook", "why"},
-			Cause: "A hook on \"before\" with a veto has refused it. Nothing was begun.",
-			Cure:  "Do what the hook's reason says, or take its veto away in the file of --hooks."},
+			Text: "hook %s does not allow the recovery: %s", Args: []string{"hook", "reason"},
+			Cause: "A \"before\" hook vetoed the recovery. The recovery did not start.",
+			Hint:  "Address the reason that the hook reported, or disable its veto in the --hooks file."},
 		{Code: PolicyInvalid, Errno: 1105, State: "HY000", RPC: InvalidArgument,
-			Text: "not a decision that can be kept: %s", Args: []string{"what"},
-			Cause: "A mode, a maintenance or a permission lacks something, or is over its limit.",
-			Cure:  "Correct what the text names; see docs/orchestrator.md."},
+			Text: "invalid orchestrator policy: %s", Args: []string{"detail"},
+			Cause: "A mode, maintenance window or recovery acknowledgement is incomplete or exceeds a limit.",
+			Hint:  "Correct the value named in the message. See docs/orchestrator.md."},
 	}
 }

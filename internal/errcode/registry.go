@@ -2,42 +2,42 @@ package errcode
 
 import "slices"
 
-// area is a group of codes with one hundred numbers, documented together.
+// area is a range of one hundred codes that are documented together.
 type area struct {
-	first Code
-	title string
-	rows  []Info
+	first   Code
+	title   string
+	entries []Info
 }
 
-// areas returns all rows by area, in order. Each area's rows stand in a file of their own.
+// areas returns all entries grouped by area, in code order. Each area is defined in its own file.
 func areas() []area {
 	return []area{
-		{1000, "Statements that cannot run as written", statementRows()},
-		{1100, "Names and vschemas", nameRows()},
-		{1200, "Transactions and outcomes", txnRows()},
-		{1300, "Shards, servers and connections to them", servingRows()},
-		{1400, "Clients, accounts and the protocol", clientRows()},
-		{1500, "Limits", limitRows()},
-		{1600, "Sharding keys, vindexes and sequences", vindexRows()},
-		{1700, "Topology, terms and control", topoRows()},
-		{1800, "MySQL and MariaDB servers", serverRows()},
-		{1900, "Faults of Pelorus", faultRows()},
-		{2000, "Workflows", workflowRows()},
-		{2100, "The orchestrator", recoveryRows()},
+		{1000, "Statements that cannot run as written", statementErrors()},
+		{1100, "Names and vschemas", nameErrors()},
+		{1200, "Transactions and outcomes", txnErrors()},
+		{1300, "Shards, servers and backend connections", servingErrors()},
+		{1400, "Clients, accounts and the protocol", clientErrors()},
+		{1500, "Limits", limitErrors()},
+		{1600, "Sharding keys, vindexes and sequences", vindexErrors()},
+		{1700, "Topology, terms and control", topoErrors()},
+		{1800, "MySQL and MariaDB servers", serverErrors()},
+		{1900, "Internal errors", internalErrors()},
+		{2000, "Workflows", workflowErrors()},
+		{2100, "The orchestrator", recoveryErrors()},
 	}
 }
 
-// registry is all rows by code, made once and never changed.
+// registry contains all entries, sorted by code. It is never modified after initialization.
 var registry = func() []Info {
 	var all []Info
 	for _, a := range areas() {
-		all = append(all, a.rows...)
+		all = append(all, a.entries...)
 	}
 	slices.SortFunc(all, func(a, b Info) int { return int(a.Code) - int(b.Code) })
 	return all
 }()
 
-// Lookup returns the row of a code. The caller must not change it.
+// Lookup returns the entry for a code. The caller must not modify it.
 func Lookup(code Code) (*Info, bool) {
 	i, ok := slices.BinarySearchFunc(registry, code, func(in Info, c Code) int { return int(in.Code) - int(c) })
 	if !ok {
@@ -46,5 +46,5 @@ func Lookup(code Code) (*Info, bool) {
 	return &registry[i], true
 }
 
-// All returns a copy of all rows, by code.
+// All returns a copy of all entries, sorted by code.
 func All() []Info { return slices.Clone(registry) }

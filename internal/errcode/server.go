@@ -1,15 +1,15 @@
 package errcode
 
-// MySQL and MariaDB servers, as agents meet them.
+// Errors about the MySQL and MariaDB servers that agents manage.
 const (
 	ServerVersion Code = 1801 // version
 )
 
-func serverRows() []Info {
+func serverErrors() []Info {
 	return []Info{
 		{Code: ServerVersion, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
-			Text: "server version %s is not supported: %s", Args: []string{"version", "what is"},
-			Cause: "Pelorus works with MySQL 8.0.20 and later and with MariaDB 10.6 and later. Older ones, from MySQL 5.7.20 and MariaDB 10.4.6 on, can be adopted to move their tables away.",
-			Cure:  "Upgrade the server."},
+			Text: "server version %s is not supported: %s", Args: []string{"version", "requirement"},
+			Cause: "Pelorus supports MySQL 8.0.20 and later and MariaDB 10.6 and later. Older servers, starting with MySQL 5.7.20 and MariaDB 10.4.6, can be adopted in order to migrate their tables.",
+			Hint:  "Upgrade the server."},
 	}
 }

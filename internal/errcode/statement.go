@@ -2,10 +2,10 @@ package errcode
 
 // Statements that the gateway cannot run as they are written.
 const (
-	Unsupported        Code = 1001 // what, what to do instead
+	Unsupported        Code = 1001 // feature, workaround
 	SyntaxError        Code = 1002 // detail
 	CrossShardJoin     Code = 1003
-	CrossShardSubquery Code = 1004 // where
+	CrossShardSubquery Code = 1004 // location
 	CrossShardLimit    Code = 1005 // verb
 	CrossKeyspace      Code = 1006 // keyspaces
 	EmptyQuery         Code = 1008
@@ -15,76 +15,76 @@ const (
 	UnsafeUpdate       Code = 1013
 	AggregateScatter   Code = 1017 // function
 	MultiStatementsOff Code = 1018
-	DatabaseManaged    Code = 1019 // verb, name, what to do instead
+	DatabaseManaged    Code = 1019 // verb, name, command
 	AccountManaged     Code = 1020 // statement
-	PartialDDL         Code = 1021 // shards, shards with reasons, what to do
+	PartialDDL         Code = 1021 // shards, failed shards, next step
 )
 
-func statementRows() []Info {
+func statementErrors() []Info {
 	return []Info{
 		{Code: Unsupported, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "%s is not supported on a sharded keyspace; %s", Args: []string{"what", "what to do instead"},
-			Cause: "The statement needs rows of several shards in a way that this release cannot put together.",
-			Cure:  "Do what the text says: mostly to name the sharding key in the WHERE clause, or to split the statement."},
+			Text: "%s is not supported on a sharded keyspace; %s", Args: []string{"feature", "workaround"},
+			Cause: "The statement combines rows from several shards in a way that this release does not support.",
+			Hint:  "Use the workaround in the message. Usually this means filtering on the sharding key or splitting the statement."},
 		{Code: SyntaxError, Errno: 1064, State: "42000", RPC: InvalidArgument,
 			Text: "syntax error: %s", Args: []string{"detail"},
-			Cause: "The statement cannot be read well enough to find the shards that it concerns.",
-			Cure:  "Correct the statement. Statements on an unsharded keyspace are passed on without being read; there the server's own message is seen."},
+			Cause: "The gateway cannot parse the statement well enough to route it.",
+			Hint:  "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so the client sees the server's error instead."},
 		{Code: CrossShardJoin, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "this join needs rows of different shards: %s", Args: []string{"tables"},
-			Cause: "The joined tables are not related by equal sharding keys, so matching rows may be on different shards.",
-			Cure:  "Join on the columns of the primary vindexes, make the small table a reference table, or read the tables in two statements."},
+			Text: "cross-shard join is not supported: %s", Args: []string{"tables"},
+			Cause: "The tables are not joined on their sharding keys, so matching rows may be on different shards.",
+			Hint:  "Join on the columns of the primary vindexes, make the small table a reference table, or read the tables in two statements."},
 		{Code: CrossShardSubquery, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "the subquery %s needs rows of other shards than the statement around it", Args: []string{"place"},
-			Cause: "Subquery and outer statement are not bound to one shard by equal sharding keys.",
-			Cure:  "Relate both by the columns of their primary vindexes, or run the subquery first and put its values in."},
+			Text: "the subquery %s needs rows from different shards than the outer statement", Args: []string{"location"},
+			Cause: "No equality between sharding keys ties the subquery and the outer statement to the same shard.",
+			Hint:  "Correlate them on their primary vindex columns, or run the subquery first and substitute its results."},
 		{Code: CrossShardLimit, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "%s with LIMIT concerns several shards", Args: []string{"verb"},
-			Cause: "Which rows the limit takes is defined over all shards together, and no shard knows it alone.",
-			Cure:  "Name the sharding key in the WHERE clause, or select the keys first and change the rows by key."},
+			Text: "%s with LIMIT is not supported across shards", Args: []string{"verb"},
+			Cause: "The limit applies to the rows of all shards together, so an individual shard cannot determine which rows to change.",
+			Hint:  "Filter on the sharding key in the WHERE clause, or select the keys first and change the rows by key."},
 		{Code: CrossKeyspace, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "the statement uses tables of several keyspaces (%s), which live on different servers", Args: []string{"keyspaces"},
-			Cause: "Keyspaces have servers of their own; no server has all tables of the statement.",
-			Cure:  "Use tables of one keyspace, or make the smaller one a reference table in the other keyspace."},
+			Text: "the statement uses tables from several keyspaces (%s), which are on different servers", Args: []string{"keyspaces"},
+			Cause: "Each keyspace has its own servers, so no single server has all the tables in the statement.",
+			Hint:  "Use tables from one keyspace, or make the smaller table a reference table in the other keyspace."},
 		{Code: EmptyQuery, Errno: 1065, State: "42000", RPC: InvalidArgument,
 			Text:  "the statement is empty",
 			Cause: "The client sent no statement, or only white space or a semicolon.",
-			Cure:  "Nothing is wrong with the connection; send a statement."},
+			Hint:  "Send a non-empty statement. The connection remains usable."},
 		{Code: NotOnReplica, Errno: 1290, State: "HY000", RPC: FailedPrecondition,
 			Text: "%s writes or locks, but the session reads from replicas (USE ...@replica)", Args: []string{"statement"},
-			Cause: "The session chose replicas as its target; those accept no writes and no locking reads.",
-			Cure:  "USE the keyspace without @replica for this statement."},
+			Cause: "The session targets replicas, which do not accept writes or locking reads.",
+			Hint:  "USE the keyspace without @replica for this statement."},
 		{Code: BadParameterCount, Errno: 1210, State: "HY000", RPC: InvalidArgument,
-			Text: "the statement takes %d parameters, %d were given", Args: []string{"wanted", "given"},
-			Cause: "A prepared statement was executed with another number of parameters than it has.",
-			Cure:  "Bind one value per question mark."},
+			Text: "the statement takes %d parameters, %d were given", Args: []string{"expected", "given"},
+			Cause: "A prepared statement was executed with the wrong number of parameters.",
+			Hint:  "Bind one value per question mark."},
 		{Code: ColumnCount, Errno: 1136, State: "21S01", RPC: InvalidArgument,
 			Text: "column count doesn't match value count at row %d", Args: []string{"row"},
 			Cause: "A row of an INSERT has more or fewer values than columns.",
-			Cure:  "Give one value per column. If the statement names no columns, the vschema must list them all in order."},
+			Hint:  "Give one value per column. If the statement names no columns, the vschema must list them all in order."},
 		{Code: UnsafeUpdate, Errno: 1175, State: "HY000", RPC: FailedPrecondition,
 			Text:  "safe update mode: the statement has no WHERE clause that uses a key column, and would touch every shard",
 			Cause: "sql_safe_updates is on in the session.",
-			Cure:  "Add a WHERE clause with a key, add a LIMIT, or SET sql_safe_updates = 0."},
+			Hint:  "Add a WHERE clause with a key, add a LIMIT, or SET sql_safe_updates = 0."},
 		{Code: AggregateScatter, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "%s over several shards cannot be put together from partial results", Args: []string{"function"},
-			Cause: "The function needs all rows in one place.",
-			Cure:  "Name the sharding key in the WHERE clause, or group by the sharding key."},
+			Text: "%s across shards cannot be computed from partial results", Args: []string{"function"},
+			Cause: "The function needs all of its input rows on one server.",
+			Hint:  "Filter on the sharding key in the WHERE clause, or group by the sharding key."},
 		{Code: MultiStatementsOff, Errno: 1064, State: "42000", RPC: InvalidArgument,
-			Text:  "several statements in one query, but the client did not ask for that ability",
+			Text:  "the query contains several statements, but the client did not enable multi-statement support",
 			Cause: "The client connected without CLIENT_MULTI_STATEMENTS.",
-			Cure:  "Send one statement at a time, or turn multiple statements on in the driver."},
+			Hint:  "Send one statement at a time, or turn multiple statements on in the driver."},
 		{Code: DatabaseManaged, Errno: 1044, State: "42000", RPC: PermissionDenied,
-			Text: "%s DATABASE %s: a database here is a keyspace, which has servers of its own; use \"%s\"", Args: []string{"verb", "name", "what to do instead"},
-			Cause: "Clients of the gateway make and drop tables, but not keyspaces: those need servers.",
-			Cure:  "Do what the text says. CREATE DATABASE IF NOT EXISTS of a keyspace that exists, and DROP DATABASE IF EXISTS of one that does not, succeed."},
+			Text: "%s DATABASE %s: databases are keyspaces and cannot be managed through SQL; use \"%s\"", Args: []string{"verb", "name", "command"},
+			Cause: "Gateway clients can create and drop tables but not keyspaces, because a keyspace needs its own servers.",
+			Hint:  "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
 		{Code: AccountManaged, Errno: 1227, State: "42000", RPC: PermissionDenied,
 			Text: "%s: users are kept in the topology, not on the servers; use \"pelorus user set\", \"list\" or \"delete\"", Args: []string{"statement"},
-			Cause: "A client sent a statement about accounts or rights of one server; logins at the gateway are something else.",
-			Cure:  "Make users with \"pelorus user set NAME\": its flags say which keyspaces they may use, and whether they may write."},
+			Cause: "The statement manages the accounts or privileges of a single server. Gateway users are separate from server accounts.",
+			Hint:  "Create users with \"pelorus user set NAME\". Its flags control keyspace access and write permission."},
 		{Code: PartialDDL, Errno: 1105, State: "HY000", RPC: Aborted,
-			Text: "the schema change is done on shards %s, but failed on %s; %s", Args: []string{"shards", "shards with their errors", "what to do"},
-			Cause: "Each shard changes its schema by itself and commits at once; what some have done is not taken back when others fail.",
-			Cure:  "Remove the cause on the shards that are named, then do what the text says. Until then the shards' tables differ."},
+			Text: "the schema change succeeded on shards %s, but failed on %s; %s", Args: []string{"shards", "shards with their errors", "next step"},
+			Cause: "Each shard applies and commits DDL independently. A failure on one shard does not roll back the others.",
+			Hint:  "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the schema differs between shards."},
 	}
 }

@@ -1,70 +1,70 @@
 package errcode
 
-// Topology, terms, control.
+// Errors about the topology, terms and the control plane.
 const (
 	TopoUnreachable  Code = 1701
 	TopoConflict     Code = 1702 // record
 	RecordExists     Code = 1704 // kind, name
 	RecordMissing    Code = 1705 // kind, name
-	RecordInUse      Code = 1706 // kind, name, users
+	RecordInUse      Code = 1706 // kind, name, dependents
 	NoCandidate      Code = 1707 // shard, reason
-	EvidenceMissing  Code = 1709 // what
+	EvidenceMissing  Code = 1709 // condition
 	ShardsOverlap    Code = 1710 // keyspace
 	AgentUnreachable Code = 1711 // alias
-	BadConfig        Code = 1713 // what
-	OperationTimeout Code = 1714 // what
-	RefusedByState   Code = 1716 // what
+	BadConfig        Code = 1713 // detail
+	OperationTimeout Code = 1714 // operation
+	RefusedByState   Code = 1716 // reason
 )
 
-func topoRows() []Info {
+func topoErrors() []Info {
 	return []Info{
 		{Code: TopoUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
 			Text:  "the topology (etcd) cannot be reached",
-			Cause: "etcd is down, has no quorum, or the network does not reach it.",
-			Cure:  "Bring etcd back. Statements run on meanwhile by what the gateways last read."},
+			Cause: "etcd is down, has no quorum, or is unreachable over the network.",
+			Hint:  "Restore etcd. Until then, the gateways continue to route statements using their cached topology."},
 		{Code: TopoConflict, Errno: 1020, State: "HY000", RPC: Aborted, Retry: true,
-			Text: "%s was changed by somebody else meanwhile", Args: []string{"record"},
+			Text: "%s was modified concurrently", Args: []string{"record"},
 			Cause: "Two writers changed the same record; the second was refused.",
-			Cure:  "Read it again and repeat the change."},
+			Hint:  "Read the record again and retry the change."},
 		{Code: RecordExists, Errno: 1007, State: "HY000", RPC: AlreadyExists,
-			Text: "%s %s exists already", Args: []string{"kind", "name"},
+			Text: "%s %s already exists", Args: []string{"kind", "name"},
 			Cause: "A record of this name is in the topology.",
-			Cure:  "Use another name, or delete the record."},
+			Hint:  "Use another name, or delete the record."},
 		{Code: RecordMissing, Errno: 1049, State: "42000", RPC: NotFound,
 			Text: "there is no %s %s", Args: []string{"kind", "name"},
 			Cause: "The topology has no record of this name.",
-			Cure:  "Look at the list command of its kind."},
+			Hint:  "Check the name with the corresponding list command."},
 		{Code: RecordInUse, Errno: 1010, State: "HY000", RPC: FailedPrecondition,
-			Text: "%s %s is still in use: %s", Args: []string{"kind", "name", "users"},
-			Cause: "Other records depend on it.",
-			Cure:  "Delete those first, or use --force where the command has it."},
+			Text: "%s %s is still in use: %s", Args: []string{"kind", "name", "dependents"},
+			Cause: "Other records depend on this record.",
+			Hint:  "Delete the dependent records first, or use --force if the command supports it."},
 		{Code: NoCandidate, Errno: 3168, State: "HY000", RPC: FailedPrecondition,
-			Text: "shard %s has no server that may become primary: %s", Args: []string{"shard", "reason"},
-			Cause: "No replica is reachable, complete, free of errant transactions and allowed to be promoted.",
-			Cure:  "See \"pelorus orchestrator analyse\": it names what rules each one out."},
+			Text: "shard %s has no candidate for primary: %s", Args: []string{"shard", "reason"},
+			Cause: "A candidate must be reachable, have all required transactions, have no errant transactions and be eligible for promotion. No replica qualifies.",
+			Hint:  "Run \"pelorus orchestrator analyse\" to see why each replica was rejected."},
 		{Code: EvidenceMissing, Errno: 3168, State: "HY000", RPC: FailedPrecondition,
-			Text: "not done, because it is not known %s", Args: []string{"what"},
-			Cause: "A condition for doing it safely could not be established.",
-			Cure:  "Make the missing servers or agents reachable, and repeat."},
+			Text: "cannot proceed safely because it is not known %s", Args: []string{"condition"},
+			Cause: "Pelorus could not verify a safety precondition of the operation.",
+			Hint:  "Restore access to the unreachable servers or agents, then retry."},
 		{Code: ShardsOverlap, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
-			Text: "the serving shards of keyspace '%s' overlap or leave a hole: %s", Args: []string{"keyspace", "detail"},
+			Text: "the serving shards of keyspace '%s' overlap or leave a gap: %s", Args: []string{"keyspace", "detail"},
 			Cause: "Each keyspace id must belong to exactly one serving shard.",
-			Cure:  "Correct which shards serve: \"pelorus shard set\"."},
+			Hint:  "Correct the set of serving shards with \"pelorus shard set\"."},
 		{Code: AgentUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
-			Text: "the agent of tablet %s does not answer at %s", Args: []string{"alias", "address"},
-			Cause: "The agent is down or the network does not reach it. Its server may be well.",
-			Cure:  "Start the agent again; that does not disturb its server."},
+			Text: "the agent of tablet %s is unreachable at %s", Args: []string{"alias", "address"},
+			Cause: "The agent is down or unreachable over the network. Its server may still be healthy.",
+			Hint:  "Restart the agent. This does not affect its server."},
 		{Code: BadConfig, Errno: 1105, State: "HY000", RPC: InvalidArgument,
-			Text: "configuration: %s", Args: []string{"what"},
-			Cause: "A flag, environment variable or entry of a file has a value that cannot be used.",
-			Cure:  "Correct it; \"pelorus ROLE --help\" lists values and units."},
+			Text: "configuration: %s", Args: []string{"detail"},
+			Cause: "A flag, environment variable or configuration file entry has an invalid value.",
+			Hint:  "Correct the value. \"pelorus ROLE --help\" lists the permitted values and units."},
 		{Code: OperationTimeout, Errno: 1205, State: "HY000", RPC: DeadlineExceeded,
-			Text: "%s took longer than %v", Args: []string{"what", "duration"},
-			Cause: "The time that was given to the command is over.",
-			Cure:  "See \"pelorus status\" for what holds it up; repeat with a longer --timeout."},
+			Text: "%s took longer than %v", Args: []string{"operation", "duration"},
+			Cause: "The command timed out.",
+			Hint:  "Check \"pelorus status\" for the cause of the delay, then retry with a longer --timeout."},
 		{Code: RefusedByState, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
 			Text: "refused: %s", Args: []string{"reason"},
 			Cause: "The cluster is not in the state that the command needs.",
-			Cure:  "Do what the text says, then repeat it."},
+			Hint:  "Resolve the problem described in the message, then retry."},
 	}
 }

@@ -1,8 +1,6 @@
-// Package fact holds values that a peer may not have reported, and conditions over them that may be unknown.
+// Package fact represents values that a peer may not have reported, and three-valued conditions over them.
 //
-// A Fact's value cannot be read without saying what happens when it is not known, so an absent field can never be taken
-// for zero or false. The package never makes up a value for an unknown by itself, keeps no clock (times are
-// passed in), and does not decide what follows from a condition.
+// Every accessor of a Fact requires the caller to handle the unknown case, so an absent field is never mistaken for zero or false. The package does not read the clock; callers pass in all times.
 package fact
 
 import (
@@ -11,19 +9,19 @@ import (
 	"time"
 )
 
-// Reason says why a fact is not known.
+// Reason explains why a fact is unknown.
 type Reason uint8
 
-// Reasons for not knowing.
+// Reasons why a fact is unknown.
 const (
-	NeverReported Reason = iota // nobody reported it: the zero value of a Fact; perhaps the peer is too old to have the field
-	Unreachable                 // the peer could not be asked
-	Stale                       // it was known once, too long ago
-	QueryFailed                 // the peer tried to find out and could not
-	NotApplicable               // it has no meaning for this peer, such as a source of a server that does not replicate
+	NeverReported Reason = iota // the zero value; the peer may be too old to have the field
+	Unreachable                 // the peer could not be reached
+	Stale                       // the last report is too old
+	QueryFailed                 // the peer's query for the value failed
+	NotApplicable               // for example, the source of a server that does not replicate
 )
 
-// String is the reason in words.
+// String returns a human-readable form of the reason.
 func (r Reason) String() string {
 	switch r {
 	case NeverReported:
@@ -40,8 +38,7 @@ func (r Reason) String() string {
 	return fmt.Sprintf("reason %d", uint8(r))
 }
 
-// Fact is a value of a kind T with its provenance, or the reason why there is none. It is immutable. The zero value is
-// unknown, never reported.
+// Fact is either a value of type T with its source and time, or the reason why the value is unknown. It is immutable. The zero value is unknown with reason NeverReported.
 type Fact[T any] struct {
 	value  T
 	known  bool
@@ -51,17 +48,17 @@ type Fact[T any] struct {
 	detail string
 }
 
-// Known is a fact that a source (a tablet's alias, "etcd", ...) reported as of a time.
+// Known returns a fact that source (such as a tablet alias or "etcd") reported at the given time.
 func Known[T any](value T, at time.Time, source string) Fact[T] {
 	return Fact[T]{value: value, known: true, at: at, source: source}
 }
 
-// Missing is a fact that is not known, with the reason and words for people (which may be empty).
+// Missing returns an unknown fact with a reason and an optional human-readable detail.
 func Missing[T any](reason Reason, detail string) Fact[T] {
 	return Fact[T]{reason: reason, detail: detail}
 }
 
-// FromPtr is the fact of a field with explicit presence: nil is never reported. The value is copied.
+// FromPtr returns the fact for a field with explicit presence. A nil pointer means NeverReported. The value is copied.
 func FromPtr[T any](p *T, at time.Time, source string) Fact[T] {
 	if p == nil {
 		return Fact[T]{source: source, at: at}
@@ -69,10 +66,10 @@ func FromPtr[T any](p *T, at time.Time, source string) Fact[T] {
 	return Known(*p, at, source)
 }
 
-// Get returns the value and true, or the zero value and false if it is not known. The second result must be looked at; test/arch sees to it.
+// Get returns the value and true, or the zero value and false if the fact is unknown. Callers must check the second result; test/arch enforces this.
 func (f Fact[T]) Get() (T, bool) { return f.value, f.known }
 
-// OrElse returns the value, or another one if it is not known: for what is shown, or is the same either way. Who decides something asks Get, Is or Match.
+// OrElse returns the value, or other if the fact is unknown. Use it only for display or where the default cannot affect the outcome. Decisions must use Get, Is or Match.
 func (f Fact[T]) OrElse(other T) T {
 	if f.known {
 		return f.value
@@ -80,20 +77,19 @@ func (f Fact[T]) OrElse(other T) T {
 	return other
 }
 
-// IsKnown says whether there is a value.
+// IsKnown reports whether the fact has a value.
 func (f Fact[T]) IsKnown() bool { return f.known }
 
-// At is when the value was true, by the reporter's clock or by the receiver's, as whoever made the fact decided. It is
-// the zero time if that is not known.
+// At returns when the value was observed, or the zero time if that is unknown. The creator of the fact chooses between the reporter's clock and the receiver's.
 func (f Fact[T]) At() time.Time { return f.at }
 
-// Source is who reported the fact, or should have; it may be empty.
+// Source returns the peer that reported the fact or should have reported it. It may be empty.
 func (f Fact[T]) Source() string { return f.source }
 
 // Why returns the reason and detail of an unknown fact; ok is false if the fact is known.
 func (f Fact[T]) Why() (reason Reason, detail string, ok bool) { return f.reason, f.detail, !f.known }
 
-// Match calls one of its functions, by whether the fact is known, and returns what that returns.
+// Match calls known if the fact has a value and unknown otherwise, and returns the result.
 func Match[T, R any](f Fact[T], known func(T) R, unknown func(Reason, string) R) R {
 	if f.known {
 		return known(f.value)
@@ -101,9 +97,7 @@ func Match[T, R any](f Fact[T], known func(T) R, unknown func(Reason, string) R)
 	return unknown(f.reason, f.detail)
 }
 
-// Fresh returns the fact if it is at most maxAge old at now, and otherwise an unknown fact with reason Stale. A fact
-// from the future counts as fresh up to maxAge ahead (clocks differ) and as stale beyond that. An unknown fact is
-// returned as it is.
+// Fresh returns the fact if it is at most maxAge old at now, and otherwise an unknown fact with reason Stale. To allow for clock skew, a timestamp up to maxAge in the future is also fresh. An unknown fact is returned unchanged.
 func (f Fact[T]) Fresh(now time.Time, maxAge time.Duration) Fact[T] {
 	if !f.known {
 		return f
@@ -115,7 +109,7 @@ func (f Fact[T]) Fresh(now time.Time, maxAge time.Duration) Fact[T] {
 	return Fact[T]{at: f.at, source: f.source, reason: Stale, detail: fmt.Sprintf("reported %v ago", age)}
 }
 
-// String is the value with its source and time, or why it is not known: for logs and evidence shown to people.
+// String formats the value with its source and time, or the reason why it is unknown, for logs and operator output.
 func (f Fact[T]) String() string {
 	if f.known {
 		return fmt.Sprintf("%v (%s at %s)", f.value, f.source, f.at.UTC().Format("15:04:05.000"))
@@ -139,7 +133,7 @@ func Map[T, R any](f Fact[T], fn func(T) R) Fact[R] {
 	return out
 }
 
-// Is lifts a predicate: unknown if the fact is.
+// Is applies pred to the value of f. It returns Unknown if f is unknown.
 func Is[T any](f Fact[T], pred func(T) bool) Truth {
 	if !f.known {
 		return Unknown
@@ -147,10 +141,10 @@ func Is[T any](f Fact[T], pred func(T) bool) Truth {
 	return Of(pred(f.value))
 }
 
-// Holds lifts a fact that is itself a condition.
+// Holds converts a boolean fact to a Truth.
 func Holds(f Fact[bool]) Truth { return Is(f, func(b bool) bool { return b }) }
 
-// Both lifts a predicate over two facts: unknown if either is.
+// Both applies pred to the values of two facts. It returns Unknown if either is unknown.
 func Both[A, B any](a Fact[A], b Fact[B], pred func(A, B) bool) Truth {
 	if !a.known || !b.known {
 		return Unknown
@@ -158,24 +152,24 @@ func Both[A, B any](a Fact[A], b Fact[B], pred func(A, B) bool) Truth {
 	return Of(pred(a.value, b.value))
 }
 
-// Equal says whether two facts have the same value.
+// Equal reports whether two facts have the same value.
 func Equal[T comparable](a, b Fact[T]) Truth { return Both(a, b, func(x, y T) bool { return x == y }) }
 
-// EqualTo says whether a fact has the value v.
+// EqualTo reports whether f has the value v.
 func EqualTo[T comparable](f Fact[T], v T) Truth { return Is(f, func(x T) bool { return x == v }) }
 
-// Less says whether a is smaller than b.
+// Less reports whether a is less than b.
 func Less[T cmp.Ordered](a, b Fact[T]) Truth {
 	return Both(a, b, func(x, y T) bool { return cmp.Less(x, y) })
 }
 
-// AtMost says whether a fact's value is v or smaller.
+// AtMost reports whether the value of f is less than or equal to v.
 func AtMost[T cmp.Ordered](f Fact[T], v T) Truth { return Is(f, func(x T) bool { return x <= v }) }
 
-// Above says whether a fact's value is larger than v.
+// Above reports whether the value of f is greater than v.
 func Above[T cmp.Ordered](f Fact[T], v T) Truth { return Is(f, func(x T) bool { return x > v }) }
 
-// Newest returns the known fact with the latest time; if none is known the first one, and if there is none an unknown.
+// Newest returns the most recent known fact. If all are unknown it returns the first, and if fs is empty the zero Fact.
 func Newest[T any](fs ...Fact[T]) Fact[T] {
 	var best Fact[T]
 	if len(fs) > 0 {

@@ -10,9 +10,8 @@ import (
 
 var all = []Truth{Unknown, False, True}
 
-// worlds lists what the unknowns may really be: a Kleene connective is right if it is certain exactly when all worlds
-// that fit agree.
-func worlds(ts []Truth) [][]bool {
+// assignments enumerates all ways to replace the Unknown values in ts by booleans. A Kleene connective must have a definite result exactly when all assignments agree.
+func assignments(ts []Truth) [][]bool {
 	out := [][]bool{nil}
 	for _, t := range ts {
 		var next [][]bool
@@ -29,9 +28,9 @@ func worlds(ts []Truth) [][]bool {
 	return out
 }
 
-func overWorlds(ts []Truth, f func([]bool) bool) Truth {
+func evalAllAssignments(ts []Truth, f func([]bool) bool) Truth {
 	yes, no := false, false
-	for _, w := range worlds(ts) {
+	for _, w := range assignments(ts) {
 		if f(w) {
 			yes = true
 		} else {
@@ -56,14 +55,14 @@ func count(w []bool) (n int) {
 func TestConnectivesExhaustive(t *testing.T) {
 	var check func(ts []Truth)
 	check = func(ts []Truth) {
-		if got, want := And(ts...), overWorlds(ts, func(w []bool) bool { return count(w) == len(w) }); got != want {
+		if got, want := And(ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) == len(w) }); got != want {
 			t.Errorf("And(%v) = %v, want %v", ts, got, want)
 		}
-		if got, want := Or(ts...), overWorlds(ts, func(w []bool) bool { return count(w) > 0 }); got != want {
+		if got, want := Or(ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) > 0 }); got != want {
 			t.Errorf("Or(%v) = %v, want %v", ts, got, want)
 		}
 		for n := 0; n <= len(ts)+1; n++ {
-			if got, want := AtLeast(n, ts...), overWorlds(ts, func(w []bool) bool { return count(w) >= n }); got != want {
+			if got, want := AtLeast(n, ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) >= n }); got != want {
 				t.Errorf("AtLeast(%d, %v) = %v, want %v", n, ts, got, want)
 			}
 		}
@@ -75,7 +74,7 @@ func TestConnectivesExhaustive(t *testing.T) {
 	}
 	check(nil)
 	for _, x := range all {
-		if got, want := x.Not(), overWorlds([]Truth{x}, func(w []bool) bool { return !w[0] }); got != want {
+		if got, want := x.Not(), evalAllAssignments([]Truth{x}, func(w []bool) bool { return !w[0] }); got != want {
 			t.Errorf("Not(%v) = %v, want %v", x, got, want)
 		}
 	}
@@ -157,8 +156,8 @@ func TestMatchMapNewest(t *testing.T) {
 	}
 }
 
-// Hiding facts never makes a condition certain that the full picture decides otherwise.
-func TestHidingNeverChangesAnAnswer(t *testing.T) {
+// Hiding facts may make a condition Unknown, but must never flip it between True and False.
+func TestHidingFactsNeverFlipsResult(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 6).Draw(t, "n")
 		full := make([]Fact[int], n)
@@ -173,7 +172,7 @@ func TestHidingNeverChangesAnAnswer(t *testing.T) {
 		seed := rapid.SliceOfN(rapid.IntRange(0, 5), 8, 8).Draw(t, "shape")
 		a, b := condition(full, seed), condition(hidden, seed)
 		if b != Unknown && a != b {
-			t.Fatalf("full picture %v, with facts hidden %v", a, b)
+			t.Fatalf("got %v with all facts, %v with some hidden", a, b)
 		}
 		if a == Unknown {
 			t.Fatalf("all facts known and still unknown")

@@ -1,16 +1,16 @@
 package fact
 
-// Truth is a three-valued condition. The zero value is Unknown, so what nobody filled in is never taken for an answer.
+// Truth is a three-valued boolean. The zero value is Unknown, so an unset Truth is never mistaken for false.
 type Truth uint8
 
-// The values of a condition.
+// Values of Truth.
 const (
 	Unknown Truth = iota
 	False
 	True
 )
 
-// Of turns a plain condition into a Truth.
+// Of converts a bool to a Truth.
 func Of(b bool) Truth {
 	if b {
 		return True
@@ -18,7 +18,7 @@ func Of(b bool) Truth {
 	return False
 }
 
-// String is "true", "false" or "unknown".
+// String returns "true", "false" or "unknown".
 func (t Truth) String() string {
 	switch t {
 	case True:
@@ -29,14 +29,13 @@ func (t Truth) String() string {
 	return "unknown"
 }
 
-// IsTrue says that the condition certainly holds. An unknown is not true.
+// IsTrue reports whether the condition is known to be true.
 func (t Truth) IsTrue() bool { return t == True }
 
-// IsFalse says that the condition certainly does not hold. An unknown is not false either: IsFalse is not the
-// opposite of IsTrue.
+// IsFalse reports whether the condition is known to be false. It is not the negation of IsTrue: both return false for Unknown.
 func (t Truth) IsFalse() bool { return t == False }
 
-// Not turns true into false and false into true; unknown stays.
+// Not negates t. The negation of Unknown is Unknown.
 func (t Truth) Not() Truth {
 	switch t {
 	case True:
@@ -47,7 +46,7 @@ func (t Truth) Not() Truth {
 	return Unknown
 }
 
-// And is false if any of them is false, else unknown if any is unknown, else true. And() is true.
+// And returns False if any operand is False, otherwise Unknown if any is Unknown, and otherwise True. And() is True.
 func And(ts ...Truth) Truth {
 	out := True
 	for _, t := range ts {
@@ -61,7 +60,7 @@ func And(ts ...Truth) Truth {
 	return out
 }
 
-// Or is true if any of them is true, else unknown if any is unknown, else false. Or() is false.
+// Or returns True if any operand is True, otherwise Unknown if any is Unknown, and otherwise False. Or() is False.
 func Or(ts ...Truth) Truth {
 	out := False
 	for _, t := range ts {
@@ -75,8 +74,7 @@ func Or(ts ...Truth) Truth {
 	return out
 }
 
-// AtLeast says whether n or more of them are true: true once n are certainly true, false once the certainly false
-// ones leave fewer than n, and unknown in between. It is how quorums are counted over peers of whom some are silent.
+// AtLeast returns True if at least n operands are True, False if fewer than n are True or Unknown, and Unknown otherwise. It is used to count quorums when some peers have not responded.
 func AtLeast(n int, ts ...Truth) Truth {
 	yes, maybe := 0, 0
 	for _, t := range ts {

@@ -1,7 +1,6 @@
-// Package filelock lets one process at a time own what a file stands for: a directory, a port. The kernel takes the lock back from a
-// process that ends, however it ends.
+// Package filelock provides exclusive locks between processes, for resources such as a directory or a port. The kernel releases a lock when its process exits, even after a crash.
 //
-// It keeps nobody off who does not ask, and it removes no file: who removes a locked one lets two owners in.
+// Locks are advisory (flock). Never delete a lock file while it is held: a second process could recreate the file and lock it too.
 package filelock
 
 import (
@@ -15,20 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrHeld says that somebody else has the lock.
+// ErrHeld means that another process holds the lock.
 var ErrHeld = errors.New("another process holds the lock")
 
-// retry is how often Take tries.
-const retry = 20 * time.Millisecond
+// retryInterval is how often Acquire retries.
+const retryInterval = 20 * time.Millisecond
 
-// Lock is a lock that is held.
+// Lock is an acquired file lock.
 type Lock struct {
-	// File is open for reading and writing. It is not to be closed.
+	// File is open for reading and writing. The caller must not close it.
 	File *os.File
 }
 
-// Try locks a file, which is made if there is none. If somebody else has locked it the error is ErrHeld.
-func Try(path string, mode fs.FileMode) (*Lock, error) {
+// TryAcquire locks a file, creating it if necessary. It returns ErrHeld if the file is already locked.
+func TryAcquire(path string, mode fs.FileMode) (*Lock, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, mode)
 	if err != nil {
 		return nil, err
@@ -44,12 +43,12 @@ func Try(path string, mode fs.FileMode) (*Lock, error) {
 	return nil, fmt.Errorf("lock %s: %w", path, err)
 }
 
-// Take is Try that waits while somebody else has the lock. When ctx ends first the error is both ErrHeld and that of ctx.
-func Take(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) {
-	tick := time.NewTicker(retry)
+// Acquire is like TryAcquire but waits for the lock. If ctx is done first, the error wraps both ErrHeld and ctx.Err().
+func Acquire(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) {
+	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
 	for {
-		l, err := Try(path, mode)
+		l, err := TryAcquire(path, mode)
 		if !errors.Is(err, ErrHeld) {
 			return l, err
 		}
@@ -61,8 +60,7 @@ func Take(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) {
 	}
 }
 
-// Unlock gives the lock back. To close the file would not do: a child that this process is just starting has it open too, until it
-// becomes another program.
+// Unlock releases the lock and closes the file. Closing alone is not enough, because a child process shares the descriptor between fork and exec.
 func (l *Lock) Unlock() error {
 	return errors.Join(unix.Flock(int(l.File.Fd()), unix.LOCK_UN), l.File.Close())
 }

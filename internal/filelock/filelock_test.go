@@ -15,21 +15,21 @@ import (
 
 func TestOneOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	first, err := filelock.Try(path, 0o600)
+	first, err := filelock.TryAcquire(path, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := filelock.Try(path, 0o600); !errors.Is(err, filelock.ErrHeld) {
+	if _, err := filelock.TryAcquire(path, 0o600); !errors.Is(err, filelock.ErrHeld) {
 		t.Fatalf("the second try: %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := filelock.Take(ctx, path, 0o600); !errors.Is(err, filelock.ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("waiting in vain: %v", err)
+	if _, err := filelock.Acquire(ctx, path, 0o600); !errors.Is(err, filelock.ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("Acquire with a timeout: %v", err)
 	}
 	taken := make(chan error, 1)
 	go func() {
-		l, err := filelock.Take(t.Context(), path, 0o600)
+		l, err := filelock.Acquire(t.Context(), path, 0o600)
 		if err == nil {
 			err = l.Unlock()
 		}
@@ -41,15 +41,15 @@ func TestOneOwner(t *testing.T) {
 	if err := <-taken; err != nil {
 		t.Fatal(err)
 	}
-	if _, err := filelock.Try(filepath.Join(path, "below"), 0o600); err == nil || errors.Is(err, filelock.ErrHeld) {
-		t.Fatalf("a path that cannot be: %v", err)
+	if _, err := filelock.TryAcquire(filepath.Join(path, "below"), 0o600); err == nil || errors.Is(err, filelock.ErrHeld) {
+		t.Fatalf("invalid path: %v", err)
 	}
 }
 
-// TestUnlockBesideACopy has the file open twice, as it is in a child between fork and exec.
-func TestUnlockBesideACopy(t *testing.T) {
+// TestUnlockWithDuplicateDescriptor duplicates the descriptor, as a child process does between fork and exec.
+func TestUnlockWithDuplicateDescriptor(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	l, err := filelock.Try(path, 0o600)
+	l, err := filelock.TryAcquire(path, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,8 +61,8 @@ func TestUnlockBesideACopy(t *testing.T) {
 	if err := l.Unlock(); err != nil {
 		t.Fatal(err)
 	}
-	if l, err = filelock.Try(path, 0o600); err != nil {
-		t.Fatalf("after it was given back: %v", err)
+	if l, err = filelock.TryAcquire(path, 0o600); err != nil {
+		t.Fatalf("after Unlock: %v", err)
 	}
 	if err := l.Unlock(); err != nil {
 		t.Fatal(err)

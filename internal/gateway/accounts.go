@@ -10,26 +10,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// accounts are the gateway's logins, as the topology has them.
+// accounts caches the gateway's user accounts from the topology.
 type accounts struct {
-	users atomic.Pointer[map[string]*topov1.User]
-	known chan struct{} // closed when they were read for the first time
+	users  atomic.Pointer[map[string]*topov1.User]
+	loaded chan struct{} // closed after the first load
 }
 
-// follow keeps the accounts up to date until ctx ends.
-func (a *accounts) follow(ctx context.Context, t *topo.Topo) {
+// watch keeps the accounts up to date until ctx is done.
+func (a *accounts) watch(ctx context.Context, t *topo.Topo) {
 	for view := range t.WatchGlobal(ctx) {
 		users := view.Users
 		if a.users.Swap(&users) == nil {
-			close(a.known)
+			close(a.loaded)
 		}
 	}
 }
 
-// await waits until the accounts were read, and says no if ctx ended before.
-func (a *accounts) await(ctx context.Context) bool {
+// waitLoaded waits for the first load of the accounts. It returns false if ctx is done first.
+func (a *accounts) waitLoaded(ctx context.Context) bool {
 	select {
-	case <-a.known:
+	case <-a.loaded:
 		return true
 	case <-ctx.Done():
 		return false
@@ -43,7 +43,7 @@ func (a *accounts) find(user string) *topov1.User {
 	return nil
 }
 
-// Account says how a user's password is checked.
+// Account returns the credentials used to authenticate user.
 func (a *accounts) Account(user string) (wire.Account, bool) {
 	u := a.find(user)
 	if u == nil {
@@ -52,8 +52,8 @@ func (a *accounts) Account(user string) (wire.Account, bool) {
 	return wire.Account{NativeHash: u.GetNativeHash(), SHA2Hash: u.GetSha2Hash(), Ed25519Key: u.GetEd25519Key()}, true
 }
 
-// may says whether a user may use a keyspace; no list means all.
-func (a *accounts) may(user, keyspace string) bool {
+// canAccess reports whether user may use keyspace. An empty keyspace list allows all keyspaces.
+func (a *accounts) canAccess(user, keyspace string) bool {
 	u := a.find(user)
 	if u == nil {
 		return false
@@ -62,8 +62,8 @@ func (a *accounts) may(user, keyspace string) bool {
 	return len(list) == 0 || slices.Contains(list, keyspace)
 }
 
-// rights says whether a user is bound to some keyspaces, or to reading.
-func (a *accounts) rights(user string) (bound, readOnly bool) {
+// restrictions reports whether user is restricted to certain keyspaces and whether user is read-only.
+func (a *accounts) restrictions(user string) (restricted, readOnly bool) {
 	u := a.find(user)
 	return len(u.GetKeyspaces()) > 0, u.GetReadOnly()
 }

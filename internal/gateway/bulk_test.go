@@ -6,10 +6,9 @@ import (
 	"testing"
 )
 
-// shardedBulk inserts rows by statements that are too large to be held as a tree: each is all or nothing, in and outside
-// of transactions, and answered as one statement.
-func (b *bed) shardedBulk(t *testing.T) {
-	const rows = 30_000 // of 12 bytes or more: several batches
+// shardedBulk runs INSERT statements that are too large to parse into a single syntax tree. Each must be atomic, inside and outside a transaction, and return a single result.
+func (b *fixture) shardedBulk(t *testing.T) {
+	const rows = 30_000 // at least 12 bytes each, so several batches
 	c := b.dial(t, "shop")
 	from := 1_000_000
 	insert := func(verb, last string) string {
@@ -24,13 +23,13 @@ func (b *bed) shardedBulk(t *testing.T) {
 	none, all := "0|0|NULL", fmt.Sprintf("%d|%d|%d", rows+1, rows+1, rows*(rows-1)/2+7)
 	empty := func() {
 		t.Helper()
-		if got := answer(c, fmt.Sprintf("DELETE FROM sbtest1 WHERE id >= %d", from)); strings.HasPrefix(got, "error") {
+		if got := runLine(c, fmt.Sprintf("DELETE FROM sbtest1 WHERE id >= %d", from)); strings.HasPrefix(got, "error") {
 			t.Fatal(got)
 		}
 	}
 	ok := func(q, want string) {
 		t.Helper()
-		if got := answer(c, q); !strings.Contains(got, want) {
+		if got := runLine(c, q); !strings.Contains(got, want) {
 			t.Errorf("%.60s...: %.200s, want %s", q, got, want)
 		}
 	}
@@ -45,12 +44,12 @@ func (b *bed) shardedBulk(t *testing.T) {
 	ok(insert("INSERT", "(1, 2, 3)"), "error 1136")
 	expect(t, c, sum, none)
 
-	answer(c, "BEGIN")
+	runLine(c, "BEGIN")
 	ok("INSERT INTO sbtest1 (id, v) VALUES (999999998, 1), (999999997, 1)", "affected 2")
 	ok(insert("INSERT", bad), "error 1062")
 	expect(t, c, sum, "2|2|2")
 	ok(insert("INSERT", good), fmt.Sprintf("affected %d", rows+1))
-	answer(c, "ROLLBACK")
+	runLine(c, "ROLLBACK")
 	expect(t, c, sum, none)
 
 	for i := range b.servers {
@@ -59,7 +58,7 @@ func (b *bed) shardedBulk(t *testing.T) {
 	d := b.direct(t, 0, "main")
 	run(t, d, "CREATE TABLE customer_seq (id bigint PRIMARY KEY, next_id bigint, cache bigint)")
 	run(t, d, "INSERT INTO customer_seq VALUES (0, 1, 100)")
-	// A sequence's values are consecutive over all batches.
+	// Sequence values are consecutive across batches.
 	var s strings.Builder
 	s.WriteString("INSERT INTO customer (name) VALUES ('first')")
 	for i := range rows {

@@ -11,23 +11,22 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestClients is what clients learn of each other and do to each other, and what the gateway does to clients that take too
-// long. There is one connection to each server's database, so that statements easily wait for it.
+// TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy to make a statement wait for a connection.
 func TestClients(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBedWith(t, family, func(c *Config) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixtureWith(t, flavor, func(c *Config) {
 				c.PoolSize, c.PoolWait, c.WaitPrimary, c.QueryTimeout = 1, time.Minute, time.Minute, time.Second
 			})
 			c := b.dial(t, "shop")
-			must(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
-			must(t, c, "INSERT INTO sbtest1 VALUES (1,1),(4,4)")
+			mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
+			mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(4,4)")
 			for _, s := range []struct {
 				name string
 				f    func(*testing.T)
 			}{
 				{"kill while waiting for a connection", b.killWaiting}, {"kill while waiting for a lock", b.killLocked},
-				{"kill without a primary", b.killWithoutPrimary}, {"kill while the primary is out of reach", b.killHeld},
+				{"kill without a primary", b.killWithoutPrimary}, {"kill while the primary is unreachable", b.killBuffered},
 				{"processlist", b.processlist}, {"wait_timeout", b.waitTimeout}, {"query timeout", b.queryTimeout},
 			} {
 				t.Run(s.name, s.f)
@@ -36,41 +35,41 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// waitLimit bounds what the tests wait for. What is woken in them would wait for a minute.
-const waitLimit = 20 * time.Second
+// killTimeout bounds the waits in these tests. A statement that is not interrupted would wait for a minute.
+const killTimeout = 20 * time.Second
 
-// awaitText waits until a client runs a statement with the text.
-func (b *bed) awaitText(t *testing.T, c *client.Conn, text string) {
+// waitForStatement waits until the client is running a statement that contains text.
+func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) {
 	t.Helper()
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(waitLimit); ; <-tick.C {
+	for end := time.Now().Add(killTimeout); ; <-tick.C {
 		if known := b.gw.shared.Clients.Find(uint64(c.ConnectionID())); known != nil && strings.Contains(known.Info().Text, text) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("client %d does not run %s", c.ConnectionID(), text)
+			t.Fatalf("client %d is not running %s", c.ConnectionID(), text)
 		}
 	}
 }
 
-// killed runs a statement that waits, kills it by both forms of KILL, and returns what its client was told.
-func (b *bed) killed(t *testing.T, before []string, q string) (byQuery, byConnection string) {
+// runAndKill runs a blocking statement once for each form of KILL, kills it, and returns the responses that its client received.
+func (b *fixture) runAndKill(t *testing.T, before []string, q string) (byQuery, byConnection string) {
 	t.Helper()
 	for _, verb := range []string{"KILL QUERY", "KILL"} {
 		victim, killer := b.dial(t, "shop"), b.dial(t, "")
 		for _, s := range before {
-			must(t, victim, s)
+			mustExec(t, victim, s)
 		}
-		told := make(chan string, 1)
-		go func() { told <- answer(victim, q) }()
-		b.awaitText(t, victim, strings.TrimPrefix(q, "@exec "))
-		must(t, killer, fmt.Sprintf("%s %d", verb, victim.ConnectionID()))
+		result := make(chan string, 1)
+		go func() { result <- runLine(victim, q) }()
+		b.waitForStatement(t, victim, strings.TrimPrefix(q, "@exec "))
+		mustExec(t, killer, fmt.Sprintf("%s %d", verb, victim.ConnectionID()))
 		var got string
 		select {
-		case got = <-told:
-		case <-time.After(waitLimit):
-			t.Fatalf("%s does not end %s", verb, q)
+		case got = <-result:
+		case <-time.After(killTimeout):
+			t.Fatalf("%s did not interrupt %s", verb, q)
 		}
 		if verb == "KILL" {
 			byConnection = got
@@ -82,10 +81,10 @@ func (b *bed) killed(t *testing.T, before []string, q string) (byQuery, byConnec
 	return byQuery, byConnection
 }
 
-// expectKilled kills a statement that waits: KILL QUERY is an error, and KILL a connection that closes.
-func (b *bed) expectKilled(t *testing.T, before []string, q string) {
+// expectKilled kills a blocking statement. KILL QUERY must return an error, and KILL must close the connection.
+func (b *fixture) expectKilled(t *testing.T, before []string, q string) {
 	t.Helper()
-	byQuery, byConnection := b.killed(t, before, q)
+	byQuery, byConnection := b.runAndKill(t, before, q)
 	if !strings.HasPrefix(byQuery, "error 1317") {
 		t.Errorf("%s, KILL QUERY: %s", q, byQuery)
 	}
@@ -94,9 +93,9 @@ func (b *bed) expectKilled(t *testing.T, before []string, q string) {
 	}
 }
 
-func (b *bed) killWaiting(t *testing.T) {
+func (b *fixture) killWaiting(t *testing.T) {
 	holder := b.dial(t, "shop")
-	must(t, holder, "BEGIN")
+	mustExec(t, holder, "BEGIN")
 	expect(t, holder, "SELECT v FROM sbtest1 WHERE id = 1", "1")
 	for _, q := range []string{
 		"SELECT v FROM sbtest1 WHERE id = 1", "SELECT v FROM sbtest1 ORDER BY id", "UPDATE sbtest1 SET v = 5 WHERE id = 1",
@@ -106,12 +105,12 @@ func (b *bed) killWaiting(t *testing.T) {
 	}
 	b.expectKilled(t, []string{"BEGIN"}, "SELECT v FROM sbtest1 WHERE id = 1")
 	victim := b.dial(t, "shop")
-	must(t, holder, "ROLLBACK")
-	expect(t, victim, allRows, "1|1 4|4") // nothing that was killed has run, and every connection is back
+	mustExec(t, holder, "ROLLBACK")
+	expect(t, victim, allRows, "1|1 4|4") // no killed statement ran and no connection leaked
 }
 
-func (b *bed) killLocked(t *testing.T) {
-	// The holder is a client of the server itself: the gateway has one connection only.
+func (b *fixture) killLocked(t *testing.T) {
+	// The lock holder connects directly to the server, because the gateway has only one connection.
 	tx, err := b.direct(t, 0, "shop").Begin()
 	if err != nil {
 		t.Fatal(err)
@@ -126,7 +125,7 @@ func (b *bed) killLocked(t *testing.T) {
 	expect(t, b.dial(t, "shop"), allRows, "1|1 4|4")
 }
 
-func (b *bed) killWithoutPrimary(t *testing.T) {
+func (b *fixture) killWithoutPrimary(t *testing.T) {
 	var alias string
 	change := func(to func(*topov1.Shard)) {
 		t.Helper()
@@ -145,33 +144,33 @@ func (b *bed) killWithoutPrimary(t *testing.T) {
 	expect(t, b.dial(t, "shop"), allRows, "1|1 4|4")
 }
 
-func (b *bed) killHeld(t *testing.T) {
+func (b *fixture) killBuffered(t *testing.T) {
 	alias := b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Primary.Alias
 	addr := func() string { return b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Primary.Addr }
-	was := addr()
+	original := addr()
 	move := func(port uint32) {
 		t.Helper()
 		if err := b.gw.topo.UpdateTablet(t.Context(), alias, func(x *topov1.Tablet) error { x.MysqlPort = &port; return nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
-	_, port := splitAddr(t, was)
+	_, port := splitAddr(t, original)
 	move(uint32(servers.FreePort(t)))
-	b.awaitSnapshot(t, func() bool { return addr() != was })
+	b.awaitSnapshot(t, func() bool { return addr() != original })
 	b.expectKilled(t, nil, "SELECT v FROM sbtest1 WHERE id = 1")
 	b.expectKilled(t, nil, "@exec SELECT v FROM sbtest1 WHERE id = 1")
 	b.expectKilled(t, nil, "SELECT v FROM sbtest1 ORDER BY id")
 	move(port)
-	b.awaitSnapshot(t, func() bool { return addr() == was })
+	b.awaitSnapshot(t, func() bool { return addr() == original })
 	expect(t, b.dial(t, "shop"), allRows, "1|1 4|4")
 }
 
-func (b *bed) processlist(t *testing.T) {
+func (b *fixture) processlist(t *testing.T) {
 	idle, busy, c := b.dial(t, ""), b.dial(t, "shop"), b.dial(t, "main")
 	done := make(chan string, 1)
-	go func() { done <- answer(busy, "SELECT SLEEP(0.9), 'busy'") }()
-	b.awaitText(t, busy, "busy")
-	got := answer(c, "SHOW PROCESSLIST")
+	go func() { done <- runLine(busy, "SELECT SLEEP(0.9), 'busy'") }()
+	b.waitForStatement(t, busy, "busy")
+	got := runLine(c, "SHOW PROCESSLIST")
 	for _, want := range []string{
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|NULL|"Sleep"|`, idle.ConnectionID()),
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"shop"|"Query"|`, busy.ConnectionID()), `|"executing"|"SELECT SLEEP(0.9), 'busy'"`,
@@ -184,33 +183,33 @@ func (b *bed) processlist(t *testing.T) {
 	<-done
 }
 
-// namedLocks takes one lock by sessions of different keyspaces and shards.
-func (b *bed) namedLocks(t *testing.T) {
+// namedLocks acquires the same named lock from sessions on different keyspaces and shards.
+func (b *fixture) namedLocks(t *testing.T) {
 	c, other, third := b.dial(t, "main"), b.dial(t, "shop:80-"), b.dial(t, "shop")
 	expect(t, c, "SELECT GET_LOCK('l', 0)", "1")
-	must(t, c, "USE shop")
+	mustExec(t, c, "USE shop")
 	expect(t, c, "SELECT IS_FREE_LOCK('l')", "0")
 	expect(t, other, "SELECT IS_FREE_LOCK('l'), IS_FREE_LOCK('other')", "0|1")
-	told := make(chan string, 1)
-	go func() { told <- answer(other, "SELECT GET_LOCK('l', 30)") }()
-	b.awaitText(t, other, "GET_LOCK('l', 30)")
+	result := make(chan string, 1)
+	go func() { result <- runLine(other, "SELECT GET_LOCK('l', 30)") }()
+	b.waitForStatement(t, other, "GET_LOCK('l', 30)")
 	expect(t, c, "SELECT RELEASE_LOCK('l')", "1")
 	_ = c.Close()
-	if got := <-told; !strings.Contains(got, `"1"`) {
+	if got := <-result; !strings.Contains(got, `"1"`) {
 		t.Errorf("the second session: %s", got)
 	}
 	_ = other.Close()
 	expect(t, third, "SELECT GET_LOCK('l', 30)", "1")
-	if got := answer(third, "SELECT GET_LOCK('m', 0), v FROM sbtest1 WHERE id = 4"); !strings.HasPrefix(got, "error 1235") {
-		t.Errorf("a lock together with rows of another server: %s", got)
+	if got := runLine(third, "SELECT GET_LOCK('m', 0), v FROM sbtest1 WHERE id = 4"); !strings.HasPrefix(got, "error 1235") {
+		t.Errorf("GET_LOCK in a query routed to another server: %s", got)
 	}
 	_ = third.Close()
 }
 
-func (b *bed) waitTimeout(t *testing.T) {
+func (b *fixture) waitTimeout(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SELECT @@wait_timeout", "28800")
-	must(t, c, "SET SESSION wait_timeout = 1")
+	mustExec(t, c, "SET SESSION wait_timeout = 1")
 	expect(t, c, "SELECT @@wait_timeout", "1")
 	expect(t, c, "SHOW VARIABLES LIKE 'wait_timeout'", "wait_timeout|1")
 	closed := make(chan error, 1)
@@ -221,32 +220,32 @@ func (b *bed) waitTimeout(t *testing.T) {
 	select {
 	case err := <-closed:
 		if err == nil {
-			t.Error("a packet came from nowhere")
+			t.Error("received an unexpected packet")
 		}
-	case <-time.After(waitLimit):
-		t.Error("the silent client is not closed")
+	case <-time.After(killTimeout):
+		t.Error("idle client was not disconnected")
 	}
 }
 
-func (b *bed) queryTimeout(t *testing.T) {
+func (b *fixture) queryTimeout(t *testing.T) {
 	c := b.dial(t, "main")
-	must(t, c, "CREATE TABLE many (n int)")
-	must(t, c, "INSERT INTO many VALUES (0)"+strings.Repeat(", (1)", 300))
+	mustExec(t, c, "CREATE TABLE many (n int)")
+	mustExec(t, c, "INSERT INTO many VALUES (0)"+strings.Repeat(", (1)", 300))
 	const long = "SELECT COUNT(*) FROM many a JOIN many b JOIN many c JOIN many d JOIN many e WHERE a.n + b.n + c.n + d.n + e.n < 5"
 	for _, q := range []string{long, "@exec " + long, long + "; SELECT 1"} {
-		if got := answer(c, q); !strings.Contains(got, "error 3024") {
+		if got := runLine(c, q); !strings.Contains(got, "error 3024") {
 			t.Errorf("%s: %s", q, got)
 		}
 		expect(t, c, "SELECT 1", "1")
 	}
-	must(t, c, "BEGIN")
-	must(t, c, "INSERT INTO many VALUES (2)")
-	if got := answer(c, long); !strings.Contains(got, "error 3024") {
+	mustExec(t, c, "BEGIN")
+	mustExec(t, c, "INSERT INTO many VALUES (2)")
+	if got := runLine(c, long); !strings.Contains(got, "error 3024") {
 		t.Errorf("in a transaction: %s", got)
 	}
-	expect(t, c, "SELECT COUNT(*) FROM many WHERE n = 2", "1") // the transaction goes on
-	must(t, c, "ROLLBACK")
-	// A statement that writes takes its time.
-	must(t, c, "DO SLEEP(0)")
-	must(t, c, "UPDATE many SET n = 3 + SLEEP(1.5) WHERE n = 0")
+	expect(t, c, "SELECT COUNT(*) FROM many WHERE n = 2", "1") // the transaction is still open
+	mustExec(t, c, "ROLLBACK")
+	// The timeout does not apply to writes.
+	mustExec(t, c, "DO SLEEP(0)")
+	mustExec(t, c, "UPDATE many SET n = 3 + SLEEP(1.5) WHERE n = 0")
 }

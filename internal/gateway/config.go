@@ -8,86 +8,84 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
-// Config is everything that a gateway is told at start. Flags, environment and files come from this struct.
+// Config is the gateway's startup configuration. Flags, environment variables and configuration files map to its fields.
 type Config struct {
-	// Listen is the address for applications; HTTP that for metrics and health. Both are host:port.
+	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health checks.
 	Listen, HTTP string
 	// Cell is the failure domain of this gateway.
 	Cell string
-	// Etcd lists the endpoints of the topology; Prefix is the cluster's.
+	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix.
 	Etcd   []string
 	Prefix string
-	// CredentialsFile holds the servers' accounts.
+	// CredentialsFile is the file with the credentials for the database servers.
 	CredentialsFile string
-	// Version is the server version announced to clients; empty takes that of the servers.
+	// Version is the server version announced to clients. If empty, the servers' version is used.
 	Version string
-	// MaxConnections bounds the client connections, 1 to 100,000.
+	// MaxConnections limits the number of client connections (1 to 100,000).
 	MaxConnections int
-	// PoolSize bounds the connections to each server, 1 to 10,000.
+	// PoolSize limits the number of connections to each server (1 to 10,000).
 	PoolSize int
-	// PoolWait is how long a statement waits for one of them.
+	// PoolWait is how long a statement waits for a pooled connection.
 	PoolWait time.Duration
-	// PoolIdle is how long an unused one stays open.
+	// PoolIdle is how long an idle pooled connection stays open.
 	PoolIdle time.Duration
-	// MaxPacket bounds a command and a row, in bytes, as max_allowed_packet does.
+	// MaxPacket limits the size of a command or row in bytes, like max_allowed_packet.
 	MaxPacket int
-	// MergeRows and MergeBytes bound what a statement over several shards may hold in memory.
+	// MergeRows and MergeBytes limit the results that a multi-shard statement may keep in memory.
 	MergeRows, MergeBytes int
-	// Memory is how many bytes the gateway aims to stay below; 0 takes half of the machine's. Half of it is for what large
-	// statements hold, all clients together; garbage is collected before the heap grows past the whole.
+	// Memory is the gateway's soft memory limit in bytes; 0 means half of the machine's memory. The large statements of all clients share a budget of half the limit. The garbage collector runs before the heap exceeds the full limit.
 	Memory int
-	// WaitPrimary is how long statements wait for a shard without primary.
+	// WaitPrimary is how long statements are buffered while a shard has no primary.
 	WaitPrimary time.Duration
-	// HeldStatements and HeldBytes bound those that wait at the same time, and the bytes of their texts.
-	HeldStatements, HeldBytes int
-	// IdleTimeout ends a client that is silent for so long, as wait_timeout does; a session may SET another. 0: none.
+	// BufferStatements and BufferBytes limit the number of buffered statements and the total size of their SQL text.
+	BufferStatements, BufferBytes int
+	// IdleTimeout disconnects a client that is idle for this long, like wait_timeout. A session can override it with SET. 0 disables it.
 	IdleTimeout time.Duration
-	// QueryTimeout ends a statement that only reads and takes longer, with error 3024, as max_execution_time does. 0: none.
+	// QueryTimeout aborts a read-only statement that runs longer, with error 3024, like max_execution_time. 0 disables it.
 	QueryTimeout time.Duration
-	// WriteTimeout ends a client that does not read its results.
+	// WriteTimeout disconnects a client that does not read its results for this long.
 	WriteTimeout time.Duration
-	// DrainTime is how long clients may go on with a statement or a transaction that is under way when the gateway is told to end. 0 cuts
-	// them off at once.
+	// DrainTime is how long clients have to finish a running statement or open transaction at shutdown. 0 disconnects them immediately.
 	DrainTime time.Duration
-	// TLSCert and TLSKey are PEM files; empty offers no TLS.
+	// TLSCert and TLSKey are PEM files. If they are empty, TLS is disabled.
 	TLSCert, TLSKey string
-	// Profiling serves Go's profiles under /debug/pprof/ on HTTP, to anybody who reaches that port: for a trusted network.
+	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. There is no authentication, so enable it only on a trusted network.
 	Profiling bool
 }
 
-// DefaultConfig returns the values that a gateway has when nothing else is said.
+// DefaultConfig returns the default gateway configuration.
 func DefaultConfig() Config {
 	return Config{
 		Listen: "127.0.0.1:15306", HTTP: "127.0.0.1:15001", Cell: "zone1",
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
-		WaitPrimary: 10 * time.Second, HeldStatements: 5000, HeldBytes: 64 << 20, WriteTimeout: time.Minute, IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second,
+		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute, IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second,
 	}
 }
 
-// Validate says what is wrong with the configuration, naming the field.
+// Validate checks the configuration and returns an error that names the invalid field.
 func (c *Config) Validate() error {
 	for _, a := range []struct{ name, addr string }{{"listen", c.Listen}, {"http", c.HTTP}} {
 		if _, _, err := net.SplitHostPort(a.addr); err != nil {
-			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s %q is no HOST:PORT", a.name, a.addr))
+			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s %q is not in HOST:PORT form", a.name, a.addr))
 		}
 	}
 	for _, n := range []struct {
-		name          string
-		v, least, top int
+		name      string
+		v, lo, hi int
 	}{
 		{"max-connections", c.MaxConnections, 1, 100_000},
 		{"pool-size", c.PoolSize, 1, 10_000},
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
 		{"merge-bytes", c.MergeBytes, 1 << 20, 1 << 40},
-		{"held-statements", c.HeldStatements, 1, 100_000},
-		{"held-bytes", c.HeldBytes, 64 << 10, 1 << 40},
-		{"memory", c.memory(), max(leastMemory, packetsInMemory*c.MaxPacket), 1 << 50},
+		{"held-statements", c.BufferStatements, 1, 100_000},
+		{"held-bytes", c.BufferBytes, 64 << 10, 1 << 40},
+		{"memory", c.memory(), max(minMemory, minMemoryPackets*c.MaxPacket), 1 << 50},
 	} {
-		if n.v < n.least || n.v > n.top {
-			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %d, want %d to %d", n.name, n.v, n.least, n.top))
+		if n.v < n.lo || n.v > n.hi {
+			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %d, want %d to %d", n.name, n.v, n.lo, n.hi))
 		}
 	}
 	for _, d := range []struct {
@@ -102,10 +100,10 @@ func (c *Config) Validate() error {
 		}
 	}
 	if len(c.Etcd) == 0 {
-		return errcode.New(errcode.BadConfig, "no etcd endpoint is given")
+		return errcode.New(errcode.BadConfig, "no etcd endpoint is configured")
 	}
 	if (c.TLSCert == "") != (c.TLSKey == "") {
-		return errcode.New(errcode.BadConfig, "tls-cert and tls-key go together")
+		return errcode.New(errcode.BadConfig, "tls-cert and tls-key must be set together")
 	}
 	return nil
 }

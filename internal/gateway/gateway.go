@@ -1,7 +1,6 @@
-// Package gateway is the role that applications connect to: it speaks the MySQL protocol, and sends each statement
-// straight to the servers that hold its rows. It keeps no state that outlives it.
+// Package gateway implements the proxy that applications connect to. It speaks the MySQL protocol and sends each statement directly to the servers that store its rows. It has no persistent state.
 //
-// It does not decide who is primary, does not talk to agents, and starts no server.
+// The gateway learns each shard's primary from the topology and does not communicate with agents.
 package gateway
 
 import (
@@ -41,7 +40,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
 
-// Run serves clients until ctx ends, and then for as long as it takes them, or Config.DrainTime, to come to the end of what they have begun.
+// Run serves clients until ctx is done. It then waits up to Config.DrainTime for running statements and open transactions to finish.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -65,94 +64,94 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
 	return &gateway{
-		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(), accounts: accounts{known: make(chan struct{})},
-		memory: budget.New(int64(cfg.memory()/2), memoryWait), queue: route.NewQueue(cfg.HeldStatements, cfg.HeldBytes), cut: newCut(),
+		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(), accounts: accounts{loaded: make(chan struct{})},
+		memory: budget.New(int64(cfg.memory()/2), memoryWaitTimeout), buffer: route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes), evictions: newEvictionCounter(),
 	}
 }
 
 type gateway struct {
-	cfg      Config
-	log      *slog.Logger
-	creds    credentials.Credentials
-	topo     *topo.Topo
-	reg      *prometheus.Registry
-	targets  *target.Watcher
-	accounts accounts
-	shared   *session.Shared
-	memory   *budget.Budget // for large statements
-	queue    *route.Queue   // of statements that wait for a primary
-	cut      *prometheus.CounterVec
-	conns    atomic.Int64
-	ready    atomic.Bool
-	leaves   atomic.Bool // it is told to end
+	cfg       Config
+	log       *slog.Logger
+	creds     credentials.Credentials
+	topo      *topo.Topo
+	reg       *prometheus.Registry
+	targets   *target.Watcher
+	accounts  accounts
+	shared    *session.Shared
+	memory    *budget.Budget       // for large statements
+	buffer    *route.BufferLimiter // statements buffered during a failover
+	evictions *prometheus.CounterVec
+	conns     atomic.Int64
+	ready     atomic.Bool
+	draining  atomic.Bool // shutdown has started
 }
 
 func (g *gateway) run(ctx context.Context) error {
-	// What serves clients goes on until the last of them is gone.
-	work, end := context.WithCancel(context.WithoutCancel(ctx))
+	// Background tasks keep running until the last client has disconnected.
+	workCtx, cancelWork := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer end()
+	defer cancelWork()
 	lis, err := net.Listen("tcp", g.cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("listen for clients: %w", err)
 	}
 	defer lis.Close()
-	g.targets = target.NewWatcher(g.topo, target.Config{NewPool: g.newPool, ReapEvery: reapEvery(g.cfg.PoolIdle), Log: g.log})
+	g.targets = target.NewWatcher(g.topo, target.Config{NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log})
 	defer g.targets.Close()
-	wg.Go(func() { g.targets.Run(work) })
-	wg.Go(func() { g.accounts.follow(work, g.topo) })
+	wg.Go(func() { g.targets.Run(workCtx) })
+	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })
 	stopHTTP, err := g.serveHTTP()
 	if err != nil {
 		return err
 	}
 	defer stopHTTP()
-	if err := g.prepare(ctx); err != nil || g.shared == nil {
+	if err := g.initShared(ctx); err != nil || g.shared == nil {
 		return err
 	}
 	defer g.shared.Backend.Committer.Close()
-	wg.Go(func() { g.shared.Clients.Run(work, g.cfg.QueryTimeout) })
-	wg.Go(func() { g.relieve(work) })
+	wg.Go(func() { g.shared.Clients.Run(workCtx, g.cfg.QueryTimeout) })
+	wg.Go(func() { g.evictionLoop(workCtx) })
 	g.ready.Store(true)
-	g.log.Info("gateway serves", "listen", lis.Addr().String(), "version", g.shared.Version)
-	stay, leave := context.WithCancel(ctx)
-	stop := context.AfterFunc(stay, func() {
-		g.leaves.Store(true)
+	g.log.Info("gateway is serving", "listen", lis.Addr().String(), "version", g.shared.Version)
+	acceptCtx, stopAccepting := context.WithCancel(ctx)
+	stop := context.AfterFunc(acceptCtx, func() {
+		g.draining.Store(true)
 		_ = lis.Close()
 	})
 	defer stop()
 	var sessions sync.WaitGroup
-	err = g.accept(stay, lis, func(nc net.Conn) {
+	err = g.accept(acceptCtx, lis, func(nc net.Conn) {
 		sessions.Go(func() {
 			defer g.conns.Add(-1)
-			defer g.recovered(nc)
-			session.Serve(work, stay, nc, g.shared)
+			defer g.recoverPanic(nc)
+			session.Serve(workCtx, acceptCtx, nc, g.shared)
 		})
 	})
-	leave()
-	g.seeOff(&sessions, end)
+	stopAccepting()
+	g.drain(&sessions, cancelWork)
 	return err
 }
 
-// seeOff waits until the clients are gone, who were told to leave when they can, and cuts off those that take too long.
-func (g *gateway) seeOff(sessions *sync.WaitGroup, cut func()) {
-	gone := make(chan struct{})
+// drain waits for the sessions to finish after shutdown has started. It disconnects those that remain after Config.DrainTime.
+func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
+	done := make(chan struct{})
 	go func() {
-		defer close(gone)
+		defer close(done)
 		sessions.Wait()
 	}()
 	limit := time.NewTimer(g.cfg.DrainTime)
 	defer limit.Stop()
 	select {
-	case <-gone:
+	case <-done:
 	case <-limit.C:
-		g.log.Warn("clients are cut off that have not come to an end in time", "clients", g.conns.Load(), "drain_time", g.cfg.DrainTime)
+		g.log.Warn("drain time expired; disconnecting remaining clients", "clients", g.conns.Load(), "drain_time", g.cfg.DrainTime)
 	}
-	cut()
-	<-gone
+	disconnect()
+	<-done
 }
 
-// newPool makes the pool of connections to one server's database.
+// newPool creates the connection pool for one database on one server.
 func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	return pool.New(pool.Config{
 		Dial: client.Config{
@@ -164,26 +163,26 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	})
 }
 
-// reapEvery is how often the pools are looked through, so that an unused connection stays open for not much longer than idle.
-func reapEvery(idle time.Duration) time.Duration {
+// reapInterval returns how often to scan the pools so that idle connections are closed soon after the idle timeout.
+func reapInterval(idle time.Duration) time.Duration {
 	return min(10*time.Second, max(idle/3, time.Second))
 }
 
-// adoptedAfter is how long a server is waited for that Pelorus runs, before one that was adopted says what clients are told. Keyspaces come one after the other.
-const adoptedAfter = 3 * time.Second
+// managedVersionTimeout is how long the gateway waits for a server managed by Pelorus before it announces the version of an adopted server. The wait is needed because keyspaces are discovered one at a time.
+const managedVersionTimeout = 3 * time.Second
 
-// prepare waits until the servers' version is known, unless one is configured, and makes what sessions share.
-func (g *gateway) prepare(ctx context.Context) error {
+// initShared waits until the server version is known, unless one is configured, and creates the state that sessions share.
+func (g *gateway) initShared(ctx context.Context) error {
 	version, flavor := g.cfg.Version, ""
-	settled := time.NewTimer(adoptedAfter)
-	defer settled.Stop()
-	for late := false; ; {
+	timeout := time.NewTimer(managedVersionTimeout)
+	defer timeout.Stop()
+	for timedOut := false; ; {
 		changed := g.targets.Changed()
 		snap := g.targets.Current()
-		if snap.ServerVersion != "" && (snap.Own || late) {
+		if snap.ServerVersion != "" && (snap.Managed || timedOut) {
 			flavor = snap.Flavor
 			if version == "" {
-				version = announced(snap.ServerVersion, snap.Flavor)
+				version = announcedVersion(snap.ServerVersion, snap.Flavor)
 			}
 			break
 		}
@@ -192,13 +191,13 @@ func (g *gateway) prepare(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
-		case <-settled.C:
-			late = true
+		case <-timeout.C:
+			timedOut = true
 		case <-ctx.Done():
 			return nil
 		}
 	}
-	if !g.accounts.await(ctx) {
+	if !g.accounts.waitLoaded(ctx) {
 		return nil
 	}
 	mariaDB := flavor == "mariadb" || flavor == "" && strings.Contains(version, "MariaDB")
@@ -211,13 +210,13 @@ func (g *gateway) prepare(ctx context.Context) error {
 		Backend: &backend.Config{
 			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, txn.Hooks{}),
 			Merge: exec.Limits{MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes}, MaxRedoBytes: 24 << 20,
-			Memory: g.memory, Queue: g.queue, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
+			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Plans: plans, Scopes: route.NewScopes(),
 		Prepared:  &prepared.Config{Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB},
-		Variables: &variables.Config{Settings: settings.NewTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB},
+		Variables: &variables.Config{Settings: settings.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB},
 		Clients:   reg, Server: server,
-		Errors: g.countSessions(reg, plans), Admin: g, May: g.accounts.may, Rights: g.accounts.rights,
+		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess, Restrictions: g.accounts.restrictions,
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout,
@@ -227,8 +226,8 @@ func (g *gateway) prepare(ctx context.Context) error {
 	return nil
 }
 
-// announced is the version string that clients see: the servers' own with a suffix.
-func announced(version, flavor string) string {
+// announcedVersion returns the version string that clients see: the server's version with a suffix.
+func announcedVersion(version, flavor string) string {
 	if flavor == "mariadb" {
 		v, _, _ := strings.Cut(strings.TrimPrefix(version, "5.5.5-"), "-")
 		if strings.HasPrefix(v, "10.") {
@@ -243,7 +242,7 @@ func announced(version, flavor string) string {
 func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig, error) {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
-		return nil, fmt.Errorf("make the key for passwords: %w", err)
+		return nil, fmt.Errorf("generate RSA key for password exchange: %w", err)
 	}
 	caps := wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB | wire.ClientNoSchema |
 		wire.ClientLocalFiles | wire.ClientIgnoreSpace | wire.ClientProtocol41 | wire.ClientInteractive | wire.ClientTransactions |
@@ -255,7 +254,7 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 		Auth: &g.accounts, Admit: g.admit, HandshakeTimeout: 10 * time.Second,
 	}
 	if mariaDB {
-		caps &^= wire.ClientMySQL // the sign of MariaDB
+		caps &^= wire.ClientMySQL // a cleared bit identifies MariaDB
 		sc.DefaultAuth = wire.PluginNative
 	} else {
 		caps |= wire.ClientQueryAttributes
@@ -264,7 +263,7 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 	if g.cfg.TLSCert != "" {
 		cert, err := tls.LoadX509KeyPair(g.cfg.TLSCert, g.cfg.TLSKey)
 		if err != nil {
-			return nil, fmt.Errorf("load the certificate for clients: %w", err)
+			return nil, fmt.Errorf("load TLS certificate for client connections: %w", err)
 		}
 		sc.TLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 		sc.Caps |= wire.ClientSSL
@@ -272,7 +271,7 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 	return sc, nil
 }
 
-// admit refuses a login to a keyspace or shard that does not exist or that the user may not use.
+// admit rejects a login to a keyspace or shard that does not exist or that the user may not use.
 func (g *gateway) admit(l *wire.Login) error {
 	if l.Database == "" {
 		return nil
@@ -288,7 +287,7 @@ func mysqlError(err error) *wire.MySQLError {
 	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}
 }
 
-// accept hands each client to serve, which must not block and counts it off when it is gone.
+// accept passes each new connection to serve. serve must not block, and must decrement g.conns when the client disconnects.
 func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.Conn)) error {
 	for {
 		nc, err := lis.Accept()
@@ -298,8 +297,8 @@ func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.C
 			}
 			var ne net.Error
 			if errors.As(err, &ne) || isTooManyFiles(err) {
-				g.log.Warn("can't accept a client", "error", err)
-				if !pause(ctx, 50*time.Millisecond) {
+				g.log.Warn("cannot accept client connection", "error", err)
+				if !sleep(ctx, 50*time.Millisecond) {
 					return nil
 				}
 				continue
@@ -308,23 +307,23 @@ func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.C
 		}
 		if n := g.conns.Add(1); n > int64(g.cfg.MaxConnections) {
 			g.conns.Add(-1)
-			refuse(nc, errcode.New(errcode.TooManyConnections, g.cfg.MaxConnections))
+			rejectConn(nc, errcode.New(errcode.TooManyConnections, g.cfg.MaxConnections))
 			continue
 		}
 		serve(nc)
 	}
 }
 
-// recovered keeps a fault in one session from ending the others.
-func (g *gateway) recovered(nc net.Conn) {
+// recoverPanic prevents a panic in one session from terminating the process.
+func (g *gateway) recoverPanic(nc net.Conn) {
 	if v := recover(); v != nil {
-		g.log.Error("a session ended by a fault", "panic", v, "remote", nc.RemoteAddr(), "stack", stack())
+		g.log.Error("session panicked", "panic", v, "remote", nc.RemoteAddr(), "stack", stack())
 		_ = nc.Close()
 	}
 }
 
-// refuse tells a client why it is not served, in place of a greeting.
-func refuse(nc net.Conn, err error) {
+// rejectConn sends an error packet instead of the initial handshake and closes the connection.
+func rejectConn(nc net.Conn, err error) {
 	_ = nc.SetDeadline(time.Now().Add(time.Second))
 	c := wire.NewConn(nc, 0)
 	_ = c.WritePacket(wire.AppendErr(nil, mysqlError(err)))
@@ -332,7 +331,7 @@ func refuse(nc net.Conn, err error) {
 	_ = nc.Close()
 }
 
-func pause(ctx context.Context, d time.Duration) bool {
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

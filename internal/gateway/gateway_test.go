@@ -21,15 +21,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// bed is two real servers that hold an unsharded keyspace "main" and a sharded one "shop", with a gateway in front.
-type bed struct {
-	family  string
+// fixture is a gateway in front of two real servers, with an unsharded keyspace "main" and a sharded keyspace "shop".
+type fixture struct {
+	flavor  string
 	servers []*servers.Server
 	gw      *gateway
 	addr    string
 	stop    context.CancelFunc
 	done    chan error
-	file    string // what LOAD DATA LOCAL sends
+	file    string // file content for LOAD DATA LOCAL
 }
 
 const shopVSchema = `{"sharded": true,
@@ -48,17 +48,17 @@ const mainVSchema = `{"sharded": false, "tables": {"customer_seq": {"type": "seq
 
 func ptr[T any](v T) *T { return &v }
 
-func newBed(t *testing.T, family string) *bed {
+func newFixture(t *testing.T, flavor string) *fixture {
 	t.Helper()
-	return newBedWith(t, family, func(*Config) {})
+	return newFixtureWith(t, flavor, func(*Config) {})
 }
 
-// newBedWith is newBed with another configuration.
-func newBedWith(t *testing.T, family string, change func(*Config)) *bed {
+// newFixtureWith is like newFixture but lets the caller change the configuration.
+func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture {
 	t.Helper()
-	b := &bed{family: family}
+	b := &fixture{flavor: flavor}
 	for range 2 {
-		b.servers = append(b.servers, servers.Start(t, family))
+		b.servers = append(b.servers, servers.Start(t, flavor))
 	}
 	for i, s := range b.servers {
 		db := b.direct(t, i, "")
@@ -74,7 +74,7 @@ func newBedWith(t *testing.T, family string, change func(*Config)) *bed {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	top := topo.New(mem.New())
-	b.fill(t, ctx, top)
+	b.populateTopo(t, ctx, top)
 	cfg := DefaultConfig()
 	change(&cfg)
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)), "127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
@@ -92,11 +92,11 @@ func newBedWith(t *testing.T, family string, change func(*Config)) *bed {
 			t.Errorf("gateway: %v", err)
 		}
 	})
-	b.await(t)
+	b.waitReady(t)
 	return b
 }
 
-func (b *bed) fill(t *testing.T, ctx context.Context, top *topo.Topo) {
+func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -120,15 +120,15 @@ func (b *bed) fill(t *testing.T, ctx context.Context, top *topo.Topo) {
 			must(top.CreateShard(ctx, &topov1.Shard{Keyspace: ptr(ks.name), Name: ptr(sh), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true)}))
 			must(top.CreateTablet(ctx, &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
-				Flavor: ptr(b.family), ServerVersion: ptr(b.servers[i].Version)}))
+				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version)}))
 		}
 	}
 	_, err := top.PutUser(ctx, &topov1.User{Name: ptr("root")}, 0)
 	must(err)
 }
 
-// direct opens a server itself.
-func (b *bed) direct(t *testing.T, i int, db string) *sql.DB {
+// direct connects directly to server i.
+func (b *fixture) direct(t *testing.T, i int, db string) *sql.DB {
 	t.Helper()
 	d, err := sql.Open("mysql", fmt.Sprintf("root@tcp(%s)/%s?multiStatements=true", b.servers[i].Addr, db))
 	if err != nil {
@@ -139,7 +139,7 @@ func (b *bed) direct(t *testing.T, i int, db string) *sql.DB {
 }
 
 // open connects through the gateway.
-func (b *bed) open(t *testing.T, keyspace, params string) *sql.DB {
+func (b *fixture) open(t *testing.T, keyspace, params string) *sql.DB {
 	t.Helper()
 	d, err := sql.Open("mysql", fmt.Sprintf("root@tcp(%s)/%s?%s", b.addr, keyspace, params))
 	if err != nil {
@@ -149,7 +149,7 @@ func (b *bed) open(t *testing.T, keyspace, params string) *sql.DB {
 	return d
 }
 
-func (b *bed) await(t *testing.T) {
+func (b *fixture) waitReady(t *testing.T) {
 	t.Helper()
 	d := b.open(t, "shop", "")
 	deadline := time.Now().Add(20 * time.Second)
@@ -159,18 +159,18 @@ func (b *bed) await(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("gateway does not answer: %v", err)
+			t.Fatalf("gateway is not responding: %v", err)
 		}
 		select {
 		case err := <-b.done:
 			b.done <- err
-			t.Fatalf("gateway ended: %v", err)
+			t.Fatalf("gateway exited: %v", err)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// rows reads a whole answer as text, a line per row.
+// rows returns a query's result as text, one line per row.
 func rows(t *testing.T, d interface {
 	Query(string, ...any) (*sql.Rows, error)
 }, q string, args ...any) string {
@@ -223,30 +223,30 @@ func run(t *testing.T, d interface {
 	return r
 }
 
-func TestReapEvery(t *testing.T) {
+func TestReapInterval(t *testing.T) {
 	for idle, want := range map[time.Duration]time.Duration{
 		0: time.Second, 2 * time.Second: time.Second, 15 * time.Second: 5 * time.Second, time.Minute: 10 * time.Second, time.Hour: 10 * time.Second,
 	} {
-		if got := reapEvery(idle); got != want {
-			t.Errorf("idle connections of %v are looked for every %v, want %v", idle, got, want)
+		if got := reapInterval(idle); got != want {
+			t.Errorf("reapInterval(%v) = %v, want %v", idle, got, want)
 		}
 	}
 }
 
 func TestGateway(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixture(t, flavor)
 			t.Run("unsharded", b.testUnsharded)
 			t.Run("sharded", b.testSharded)
 			t.Run("atomic", b.testAtomic)
 			t.Run("session", b.testSession)
-			t.Run("repeat", b.testRepeat)
+			t.Run("replay safety", b.testReplaySafety)
 		})
 	}
 }
 
-func (b *bed) testUnsharded(t *testing.T) {
+func (b *fixture) testUnsharded(t *testing.T) {
 	d := b.open(t, "main", "")
 	d.SetMaxOpenConns(1)
 	run(t, d, "CREATE TABLE t (id int primary key auto_increment, v varchar(40))")
@@ -276,7 +276,7 @@ func (b *bed) testUnsharded(t *testing.T) {
 	}
 }
 
-func (b *bed) testSharded(t *testing.T) {
+func (b *fixture) testSharded(t *testing.T) {
 	d := b.open(t, "shop", "interpolateParams=true")
 	d.SetMaxOpenConns(1)
 	run(t, d, "CREATE TABLE main.customer_seq (id bigint primary key, next_id bigint, cache bigint)")
@@ -344,7 +344,7 @@ func (b *bed) testSharded(t *testing.T) {
 	}
 }
 
-func (b *bed) testAtomic(t *testing.T) {
+func (b *fixture) testAtomic(t *testing.T) {
 	d := b.open(t, "shop", "interpolateParams=true")
 	d.SetMaxOpenConns(1)
 	total := func() string { return rows(t, d, "SELECT SUM(amount) FROM orders") }
@@ -375,10 +375,10 @@ func (b *bed) testAtomic(t *testing.T) {
 	if got := total(); got != "72.50\n" {
 		t.Errorf("after commit %q", got)
 	}
-	b.forgotten(t)
+	b.waitRedoPurged(t)
 }
 
-func (b *bed) testSession(t *testing.T) {
+func (b *fixture) testSession(t *testing.T) {
 	d := b.open(t, "shop", "multiStatements=true")
 	d.SetMaxOpenConns(1)
 	run(t, d, "SET @a = 5, @b = CONCAT('x', 'y')")

@@ -13,42 +13,42 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// patience is how long a test waits for what must come.
-const patience = 30 * time.Second
+// testTimeout is how long a test waits for an expected event.
+const testTimeout = 30 * time.Second
 
-// TestShutdown: a gateway that is told to end takes no new clients, and lets those that it has finish what they have begun.
-func TestShutdown(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBedWith(t, family, func(c *Config) { c.DrainTime = patience })
+// TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and lets existing clients finish their statements and transactions.
+func TestShutdownDrainsClients(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = testTimeout })
 			d := b.open(t, "main", "")
 			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
-			silent, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
-			must(t, inTxn, "BEGIN")
-			must(t, inTxn, "INSERT INTO t VALUES (1)")
+			idle, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
+			mustExec(t, inTxn, "BEGIN")
+			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
 			slow := make(chan error, 1)
 			go func() {
 				_, err := busy.Exec(context.Background(), "INSERT INTO t SELECT 2 FROM (SELECT SLEEP(5)) s")
 				slow <- err
 			}()
-			b.until(t, "the slow statement on its server", func() bool {
+			b.waitFor(t, "the slow statement on its server", func() bool {
 				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT INTO t SELECT%'") == "1\n"
 			})
 
 			b.stop()
-			farewell(t, silent)
+			expectShutdownNotice(t, idle)
 			if err := <-slow; err != nil {
-				t.Errorf("the statement that was under way: %v", err)
+				t.Errorf("in-flight statement: %v", err)
 			}
-			turnedAway(t, busy)
+			expectShutdownError(t, busy)
 			if late, err := b.dialAs("main", "root", ""); err == nil {
-				t.Error("a new client is served")
+				t.Error("a new client was accepted during shutdown")
 				_ = late.Close()
 			}
-			must(t, inTxn, "INSERT INTO t VALUES (3)")
-			must(t, inTxn, "COMMIT")
-			farewell(t, inTxn)
-			b.ended(t)
+			mustExec(t, inTxn, "INSERT INTO t VALUES (3)")
+			mustExec(t, inTxn, "COMMIT")
+			expectShutdownNotice(t, inTxn)
+			b.waitStopped(t)
 			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t ORDER BY id"); got != "1\n2\n3\n" {
 				t.Errorf("the rows are %q", got)
 			}
@@ -56,22 +56,22 @@ func TestShutdown(t *testing.T) {
 	}
 }
 
-// TestShutdownCutsOff: who does not come to an end in time is cut off, and nothing of an open transaction stays.
-func TestShutdownCutsOff(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBedWith(t, family, func(c *Config) { c.DrainTime = 50 * time.Millisecond })
+// TestShutdownDisconnectsAfterDrainTime checks that a client that exceeds the drain time is disconnected and its transaction is rolled back.
+func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = 50 * time.Millisecond })
 			d := b.open(t, "main", "")
 			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
 			inTxn := b.dial(t, "main")
-			must(t, inTxn, "BEGIN")
-			must(t, inTxn, "INSERT INTO t VALUES (1)")
+			mustExec(t, inTxn, "BEGIN")
+			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
 			b.stop()
-			b.ended(t)
+			b.waitStopped(t)
 			if _, err := inTxn.Exec(t.Context(), "COMMIT"); err == nil {
-				t.Error("a COMMIT succeeded through a gateway that has ended")
+				t.Error("COMMIT succeeded after the gateway stopped")
 			}
-			b.until(t, "the end of the transaction", func() bool {
+			b.waitFor(t, "the end of the transaction", func() bool {
 				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.innodb_trx") == "0\n"
 			})
 			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t"); got != "" {
@@ -81,61 +81,61 @@ func TestShutdownCutsOff(t *testing.T) {
 	}
 }
 
-// until waits for a condition.
-func (b *bed) until(t *testing.T, what string, cond func() bool) {
+// waitFor waits until cond returns true.
+func (b *fixture) waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.Now().Add(patience); !cond(); <-tick.C {
+	for deadline := time.Now().Add(testTimeout); !cond(); <-tick.C {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s has not come", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// ended waits until the gateway has.
-func (b *bed) ended(t *testing.T) {
+// waitStopped waits for the gateway to stop.
+func (b *fixture) waitStopped(t *testing.T) {
 	t.Helper()
 	select {
 	case err := <-b.done:
 		b.done <- err
 		if err != nil {
-			t.Errorf("the gateway ended with %v", err)
+			t.Errorf("gateway stopped with error: %v", err)
 		}
-	case <-time.After(patience):
-		t.Fatal("the gateway does not end")
+	case <-time.After(testTimeout):
+		t.Fatal("gateway did not stop")
 	}
 }
 
-// turnedAway checks that a statement is answered with the gateway's end.
-func turnedAway(t *testing.T, c *client.Conn) {
+// expectShutdownError checks that a statement fails with the gateway shutdown error.
+func expectShutdownError(t *testing.T, c *client.Conn) {
 	t.Helper()
 	_, err := c.Exec(t.Context(), "INSERT INTO t VALUES (100)")
 	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != errcode.Force(errcode.New(errcode.GatewayShutdown)).Errno() {
-		t.Errorf("a statement after that: %v, want the gateway's end", err)
+		t.Errorf("statement during shutdown: got %v, want the shutdown error", err)
 	}
 }
 
-// farewell checks that the connection ends with the gateway's word, on which nothing was asked.
-func farewell(t *testing.T, c *client.Conn) {
+// expectShutdownNotice checks that the gateway sends an unsolicited shutdown error and then closes the connection.
+func expectShutdownNotice(t *testing.T, c *client.Conn) {
 	t.Helper()
 	w := c.Wire()
-	if err := w.NetConn().SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := w.NetConn().SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	w.SetSeq(0)
 	b, err := w.ReadPacket()
 	if err != nil {
-		t.Fatalf("read the farewell: %v", err)
+		t.Fatalf("read shutdown notice: %v", err)
 	}
 	my, err := wire.ParseErr(b)
 	if err != nil {
-		t.Fatalf("read the farewell: %v", err)
+		t.Fatalf("parse shutdown notice: %v", err)
 	}
 	if want := errcode.Force(errcode.New(errcode.GatewayShutdown)); my.Errno != want.Errno() || my.Message != want.Error() {
-		t.Errorf("the farewell is %v, want %v", my, want)
+		t.Errorf("shutdown notice is %v, want %v", my, want)
 	}
 	if _, err := w.ReadPacket(); !errors.Is(err, io.EOF) {
-		t.Errorf("after the farewell comes %v", err)
+		t.Errorf("read after shutdown notice: got %v, want EOF", err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// loadCases are files and how they are read. Each begins with a number: the table's sharding key.
+// loadCases lists input files and their LOAD DATA options. Each row starts with a number, the table's sharding key.
 var loadCases = []struct{ name, options, file string }{
 	{"plain", "", "1\ta\t1.5\n2\tb\t2.5\n3\tc\t3.5\n4\td\t4.5\n"},
 	{"nulls and escapes", "", "1\t\\N\t\\N\n2\ta\\tb\\nc\\\\d\t0\n3\tN\t1\n4\tit's \"q\"\t2\n5\t\\0\\Z\\q\t3\n"},
@@ -41,64 +41,63 @@ var loadCases = []struct{ name, options, file string }{
 	{"a field is dropped", "(id, @drop, v)", "1\tzzz\ta\n2\tzzz\tb\n"},
 }
 
-// TestLoadData loads files into a table of one server and, through the gateway, into one that is spread over two, and
-// compares the rows.
+// TestLoadData loads each file directly into a table on one server, and through the gateway into a table with two shards. It then compares the rows.
 func TestLoadData(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixture(t, flavor)
 			const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"
-			plain := b.loader(t, b.servers[0].Addr, "main")
+			plain := b.dialWithLocalFile(t, b.servers[0].Addr, "main")
 			for i := range b.servers {
-				must(t, b.loader(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")
+				mustExec(t, b.dialWithLocalFile(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")
 			}
-			must(t, plain, fmt.Sprintf(ddl, "plain"))
-			gate := b.loader(t, b.addr, "shop")
-			must(t, gate, fmt.Sprintf(ddl, "sbtest1"))
+			mustExec(t, plain, fmt.Sprintf(ddl, "plain"))
+			gw := b.dialWithLocalFile(t, b.addr, "shop")
+			mustExec(t, gw, fmt.Sprintf(ddl, "sbtest1"))
 			for _, c := range loadCases {
 				t.Run(c.name, func(t *testing.T) {
-					must(t, plain, "DELETE FROM plain")
-					must(t, gate, "DELETE FROM sbtest1")
+					mustExec(t, plain, "DELETE FROM plain")
+					mustExec(t, gw, "DELETE FROM sbtest1")
 					b.file = c.file
-					must(t, plain, loadSQL("plain", c.options))
-					must(t, gate, loadSQL("sbtest1", c.options))
-					want, got := all(t, plain, "plain"), all(t, gate, "sbtest1")
+					mustExec(t, plain, loadSQL("plain", c.options))
+					mustExec(t, gw, loadSQL("sbtest1", c.options))
+					want, got := dumpTable(t, plain, "plain"), dumpTable(t, gw, "sbtest1")
 					if got != want {
-						t.Errorf("a server has\n%sthe gateway\n%s", want, got)
+						t.Errorf("server rows:\n%sgateway rows:\n%s", want, got)
 					}
 				})
 			}
 			t.Run("many rows", func(t *testing.T) {
-				must(t, gate, "DELETE FROM sbtest1")
+				mustExec(t, gw, "DELETE FROM sbtest1")
 				var file bytes.Buffer
 				for i := range 5000 {
 					fmt.Fprintf(&file, "%d\tv%d\t%d\n", i, i, i%10)
 				}
 				b.file = file.String()
-				must(t, gate, loadSQL("sbtest1", ""))
-				if got := answer(gate, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got, "\"5000\"|\"22500.00\"") {
+				mustExec(t, gw, loadSQL("sbtest1", ""))
+				if got := runLine(gw, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got, "\"5000\"|\"22500.00\"") {
 					t.Error(got)
 				}
 			})
 			t.Run("in a transaction", func(t *testing.T) {
-				must(t, gate, "DELETE FROM sbtest1")
+				mustExec(t, gw, "DELETE FROM sbtest1")
 				b.file = "1\ta\t1\n2\tb\t2\n3\tc\t3\n"
-				must(t, gate, "BEGIN")
-				must(t, gate, loadSQL("sbtest1", ""))
-				must(t, gate, "ROLLBACK")
-				if got := all(t, gate, "sbtest1"); got != "" {
-					t.Errorf("after a rollback there is\n%s", got)
+				mustExec(t, gw, "BEGIN")
+				mustExec(t, gw, loadSQL("sbtest1", ""))
+				mustExec(t, gw, "ROLLBACK")
+				if got := dumpTable(t, gw, "sbtest1"); got != "" {
+					t.Errorf("rows remain after rollback:\n%s", got)
 				}
 			})
-			t.Run("what can't be loaded leaves the connection usable", func(t *testing.T) {
+			t.Run("a failed load leaves the connection usable", func(t *testing.T) {
 				for _, q := range []string{
 					loadSQL("nosuch", ""), loadSQL("sbtest1", "(nosuch)"), loadSQL("sbtest1", "FIELDS TERMINATED BY '' ENCLOSED BY ''"),
 					loadSQL("sbtest1", "") + "; SELECT 1",
 				} {
-					if got := answer(gate, q); !strings.HasPrefix(got, "error ") {
+					if got := runLine(gw, q); !strings.HasPrefix(got, "error ") {
 						t.Errorf("%s: %s", q, got)
 					}
-					must(t, gate, "SELECT 1")
+					mustExec(t, gw, "SELECT 1")
 				}
 			})
 		})
@@ -113,8 +112,8 @@ func loadSQL(table, options string) string {
 	return fmt.Sprintf("LOAD DATA LOCAL INFILE 'f' %s INTO TABLE %s %s", replace, table, options)
 }
 
-// loader connects with a local file: the one that the bed has at the time.
-func (b *bed) loader(t *testing.T, addr, db string) *client.Conn {
+// dialWithLocalFile opens a connection that sends the current value of b.file for LOAD DATA LOCAL.
+func (b *fixture) dialWithLocalFile(t *testing.T, addr, db string) *client.Conn {
 	t.Helper()
 	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: db, LocalFiles: true, DeprecateEOF: true, MultiStatements: true,
 		LocalInfile: func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(b.file)), nil }})
@@ -125,14 +124,14 @@ func (b *bed) loader(t *testing.T, addr, db string) *client.Conn {
 	return c
 }
 
-func must(t *testing.T, c *client.Conn, q string) {
+func mustExec(t *testing.T, c *client.Conn, q string) {
 	t.Helper()
 	if _, err := c.Exec(context.Background(), q); err != nil {
 		t.Fatalf("%s: %v", q, err)
 	}
 }
 
-func all(t *testing.T, c *client.Conn, table string) string {
+func dumpTable(t *testing.T, c *client.Conn, table string) string {
 	t.Helper()
 	_, rows, err := c.QueryAll(context.Background(), "SELECT id, HEX(v), n, w, x, y FROM "+table+" ORDER BY id")
 	if err != nil {

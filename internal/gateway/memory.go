@@ -23,29 +23,26 @@ import (
 )
 
 const (
-	// leastMemory and packetsInMemory are what a gateway needs to work at all: half of its memory is the budget, three
-	// quarters of which must hold a packet of the largest size, its parts for two shards and some room to spare.
-	leastMemory     = 128 << 20
-	packetsInMemory = 8
-	// memoryWait is how long a large statement waits for memory.
-	memoryWait = 10 * time.Second
-	// stallTime is how long a client may keep others waiting: it does not take its rows, or does not finish its command.
-	stallTime = 2 * time.Second
-	// reliefStep is how often it is looked whether somebody waits: together with stallTime the time after which
-	// waiting ends.
-	reliefStep = 250 * time.Millisecond
+	// minMemory and minMemoryPackets are lower bounds for the memory limit, in bytes and in maximum-size packets. The budget is half of the limit. Three quarters of the budget must fit one maximum-size packet, its split copies for two shards and some headroom.
+	minMemory        = 128 << 20
+	minMemoryPackets = 8
+	// memoryWaitTimeout is how long a large statement waits for memory.
+	memoryWaitTimeout = 10 * time.Second
+	// stallTimeout is how long a client may block other clients by not reading its rows or not sending the rest of its command.
+	stallTimeout = 2 * time.Second
+	// evictionInterval is how often the gateway checks for waiting clients. A stalled client blocks them for at most this interval plus stallTimeout.
+	evictionInterval = 250 * time.Millisecond
 )
 
-// memory returns how much memory the gateway aims to stay below, in bytes: as configured, or half of what the machine
-// or its control group has.
+// memory returns the gateway's soft memory limit in bytes: the configured value, or half of the machine's or cgroup's memory.
 func (c *Config) memory() int {
 	if c.Memory > 0 {
 		return c.Memory
 	}
-	return max(machineMemory()/2, leastMemory, packetsInMemory*c.MaxPacket)
+	return max(machineMemory()/2, minMemory, minMemoryPackets*c.MaxPacket)
 }
 
-// machineMemory returns the memory that processes here may use, in bytes; 2 GiB if nothing tells.
+// machineMemory returns the memory available to the process in bytes, or 2 GiB if it cannot be determined.
 func machineMemory() int {
 	total := 2 << 30
 	if b, err := os.ReadFile("/proc/meminfo"); err == nil {
@@ -62,41 +59,40 @@ func machineMemory() int {
 		if err != nil {
 			continue
 		}
-		if n, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil { // "max" is no number
+		if n, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil { // skips the value "max"
 			total = min(total, n)
 		}
 	}
 	return total
 }
 
-// limitHeap has garbage collected before the heap grows past the gateway's memory, unless GOMEMLIMIT says otherwise.
+// limitHeap sets the Go runtime's soft memory limit, unless GOMEMLIMIT has already set one.
 func limitHeap(bytes int, log *slog.Logger) {
 	const none = math.MaxInt64
 	if debug.SetMemoryLimit(-1) != none {
 		return
 	}
 	debug.SetMemoryLimit(int64(bytes))
-	log.Info("memory is limited", "bytes", bytes, "for_large_statements", bytes/2)
+	log.Info("memory limit set", "bytes", bytes, "for_large_statements", bytes/2)
 }
 
-// relieve ends clients that keep others waiting, until ctx ends.
-func (g *gateway) relieve(ctx context.Context) {
-	for pause(ctx, reliefStep) {
+// evictionLoop disconnects stalled clients that block other clients. It runs until ctx is done.
+func (g *gateway) evictionLoop(ctx context.Context) {
+	for sleep(ctx, evictionInterval) {
 		all := g.shared.Clients
 		for _, p := range g.targets.Pools() {
 			if n := p.Stats().Waiting; n > 0 {
-				g.cut.WithLabelValues("connection").Add(float64(cutStalled(all, p, n)))
+				g.evictions.WithLabelValues("connection").Add(float64(evictStalled(all, p, n)))
 			}
 		}
 		if n := g.memory.Stats().Waiting; n > 0 {
-			g.cut.WithLabelValues("memory").Add(float64(cutStalled(all, nil, n)))
+			g.evictions.WithLabelValues("memory").Add(float64(evictStalled(all, nil, n)))
 		}
 	}
 }
 
-// cutStalled ends sessions whose client has stalled for stallTime, those that have the longest first, because others wait for
-// what they hold: a connection of the pool or, if that is nil, memory. It ends no more than so many and returns how many.
-func cutStalled(all *clients.Registry, p *pool.Pool, most int) int {
+// evictStalled disconnects up to limit sessions that have been stalled for stallTimeout and hold a contended resource, longest stall first. The resource is a connection from p, or memory if p is nil. It returns the number of sessions disconnected.
+func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 	type victim struct {
 		s     *session.Session
 		since time.Duration
@@ -108,57 +104,57 @@ func cutStalled(all *clients.Registry, p *pool.Pool, most int) int {
 		if !ok {
 			continue
 		}
-		if d := s.Stalled(now); d >= stallTime && s.Holds(p) {
+		if d := s.Stalled(now); d >= stallTimeout && s.Holds(p) {
 			found = append(found, victim{s, d})
 		}
 	}
 	slices.SortFunc(found, func(a, b victim) int { return cmp.Compare(b.since, a.since) })
-	found = found[:min(len(found), most)]
-	what := "memory of the gateway"
+	found = found[:min(len(found), limit)]
+	resource := "gateway memory"
 	if p != nil {
-		what = "a connection to the server at " + p.Addr()
+		resource = "a connection to the server at " + p.Addr()
 	}
 	for _, v := range found {
-		v.s.Cut(errcode.New(errcode.ClientStalled, v.since.Round(time.Millisecond), what))
+		v.s.Disconnect(errcode.New(errcode.ClientStalled, v.since.Round(time.Millisecond), resource))
 	}
 	return len(found)
 }
 
-// newCut makes the counter of clients that were cut off for others' sake.
-func newCut() *prometheus.CounterVec {
+// newEvictionCounter creates the counter of stalled clients that were disconnected.
+func newEvictionCounter() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "pelorus_gateway_clients_cut_total", Help: "Clients cut off because they stalled and others waited for what they held.",
+		Name: "pelorus_gateway_clients_cut_total", Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
 	}, []string{"for"})
 }
 
-// memoryCollector exports the readings of the budget and of the statements that wait for a primary.
+// memoryCollector exports the metrics of the memory budget and the failover buffer.
 type memoryCollector struct {
 	memory *budget.Budget
-	queue  *route.Queue
+	buffer *route.BufferLimiter
 }
 
 var (
-	memoryBytes  = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.", []string{"state"}, nil)
-	memoryClaims = prometheus.NewDesc("pelorus_gateway_memory_claims_total", "Claims of memory that were not granted at once.", []string{"result"}, nil)
-	heldNow      = prometheus.NewDesc("pelorus_gateway_held_statements", "Statements that wait for a primary.", nil, nil)
-	heldRefused  = prometheus.NewDesc("pelorus_gateway_held_refused_total", "Statements refused because too many wait for a primary.", nil, nil)
+	memoryBytesDesc        = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.", []string{"state"}, nil)
+	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_claims_total", "Memory reservations that were not granted immediately.", []string{"result"}, nil)
+	bufferedDesc           = prometheus.NewDesc("pelorus_gateway_held_statements", "Statements buffered while waiting for a primary.", nil, nil)
+	bufferRejectedDesc     = prometheus.NewDesc("pelorus_gateway_held_refused_total", "Statements rejected because the failover buffer was full.", nil, nil)
 )
 
-// Describe names the metrics.
+// Describe implements prometheus.Collector.
 func (c memoryCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{memoryBytes, memoryClaims, heldNow, heldRefused} {
+	for _, d := range []*prometheus.Desc{memoryBytesDesc, memoryReservationsDesc, bufferedDesc, bufferRejectedDesc} {
 		ch <- d
 	}
 }
 
-// Collect reads them.
+// Collect implements prometheus.Collector.
 func (c memoryCollector) Collect(ch chan<- prometheus.Metric) {
 	st := c.memory.Stats()
-	ch <- prometheus.MustNewConstMetric(memoryBytes, prometheus.GaugeValue, float64(st.Limit), "limit")
-	ch <- prometheus.MustNewConstMetric(memoryBytes, prometheus.GaugeValue, float64(st.Used), "used")
-	ch <- prometheus.MustNewConstMetric(memoryClaims, prometheus.CounterValue, float64(st.Waits), "waited")
-	ch <- prometheus.MustNewConstMetric(memoryClaims, prometheus.CounterValue, float64(st.Refused), "refused")
-	held, _, refused := c.queue.Stats()
-	ch <- prometheus.MustNewConstMetric(heldNow, prometheus.GaugeValue, float64(held))
-	ch <- prometheus.MustNewConstMetric(heldRefused, prometheus.CounterValue, float64(refused))
+	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Limit), "limit")
+	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Used), "used")
+	ch <- prometheus.MustNewConstMetric(memoryReservationsDesc, prometheus.CounterValue, float64(st.Waits), "waited")
+	ch <- prometheus.MustNewConstMetric(memoryReservationsDesc, prometheus.CounterValue, float64(st.Refused), "refused")
+	buffered, _, refused := c.buffer.Stats()
+	ch <- prometheus.MustNewConstMetric(bufferedDesc, prometheus.GaugeValue, float64(buffered))
+	ch <- prometheus.MustNewConstMetric(bufferRejectedDesc, prometheus.CounterValue, float64(refused))
 }

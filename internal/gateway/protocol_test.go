@@ -11,11 +11,11 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestProtocol sends the same packets to a server itself and through the gateway, and compares the bytes of the answers.
+// TestProtocol sends the same packets directly to a server and through the gateway, and compares the responses byte by byte.
 func TestProtocol(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixture(t, flavor)
 			for _, deprecate := range []bool{false, true} {
 				name := map[bool]string{false: "eof", true: "deprecated eof"}[deprecate]
 				t.Run("cursors "+name, func(t *testing.T) { b.cursors(t, deprecate) })
@@ -28,20 +28,20 @@ func TestProtocol(t *testing.T) {
 	}
 }
 
-// protocolPair is a connection to a server and one to the gateway before such a server.
+// protocolPair holds a direct connection to a server and a connection to the gateway in front of an equivalent server.
 type protocolPair struct {
-	t             *testing.T
-	direct, gated *client.Conn
+	t               *testing.T
+	direct, proxied *client.Conn
 }
 
-func (b *bed) pair(t *testing.T, cfg client.Config) *protocolPair {
+func (b *fixture) pair(t *testing.T, cfg client.Config) *protocolPair {
 	t.Helper()
 	p := &protocolPair{t: t}
 	cfg.User, cfg.Database = "root", "main"
 	for _, side := range []struct {
 		addr string
 		c    **client.Conn
-	}{{b.servers[1].Addr, &p.direct}, {b.addr, &p.gated}} {
+	}{{b.servers[1].Addr, &p.direct}, {b.addr, &p.proxied}} {
 		cfg.Addr = side.addr
 		c, err := client.Dial(t.Context(), cfg)
 		if err != nil {
@@ -53,15 +53,15 @@ func (b *bed) pair(t *testing.T, cfg client.Config) *protocolPair {
 	return p
 }
 
-// exec runs a statement on both sides.
+// exec runs a statement on both connections.
 func (p *protocolPair) exec(q string) {
 	p.t.Helper()
-	must(p.t, p.direct, q)
-	must(p.t, p.gated, q)
+	mustExec(p.t, p.direct, q)
+	mustExec(p.t, p.proxied, q)
 }
 
-// statement is a prepared statement on both sides.
-type statement struct{ direct, gated *client.Stmt }
+// statement is a statement prepared on both connections.
+type statement struct{ direct, proxied *client.Stmt }
 
 func (p *protocolPair) prepare(q string) statement {
 	p.t.Helper()
@@ -70,23 +70,23 @@ func (p *protocolPair) prepare(q string) statement {
 	if st.direct, err = p.direct.Prepare(p.t.Context(), q); err != nil {
 		p.t.Fatal(err)
 	}
-	if st.gated, err = p.gated.Prepare(p.t.Context(), q); err != nil {
+	if st.proxied, err = p.proxied.Prepare(p.t.Context(), q); err != nil {
 		p.t.Fatal(err)
 	}
 	return st
 }
 
-// same sends a command to both sides, made with each side's id of the statement, and compares the answers.
-func (p *protocolPair) same(what string, kind wire.ResponseKind, st statement, command func(id uint32) []byte) {
+// expectSame sends a command on both connections, using each connection's statement ID, and compares the responses.
+func (p *protocolPair) expectSame(what string, kind wire.ResponseKind, st statement, command func(id uint32) []byte) {
 	p.t.Helper()
 	want := packets(p.t, p.direct, kind, command(st.direct.ID))
-	got := packets(p.t, p.gated, kind, command(st.gated.ID))
+	got := packets(p.t, p.proxied, kind, command(st.proxied.ID))
 	if got != want {
-		p.t.Errorf("%s\nthe server answers\n%sthe gateway\n%s", what, want, got)
+		p.t.Errorf("%s\nserver response:\n%sgateway response:\n%s", what, want, got)
 	}
 }
 
-// packets sends a command and returns the packets of the answer in hexadecimal; of errors what drivers go by.
+// packets sends a command and returns the response packets in hexadecimal. Errors are reduced to the error number and SQLSTATE, which drivers depend on.
 func packets(t *testing.T, c *client.Conn, kind wire.ResponseKind, command []byte) string {
 	t.Helper()
 	w := c.Wire()
@@ -115,7 +115,7 @@ func packets(t *testing.T, c *client.Conn, kind wire.ResponseKind, command []byt
 			fmt.Fprintf(&out, "error %d %s\n", my.Errno, my.State)
 			break
 		}
-		if kind == wire.ResponseOK { // MySQL counts the warnings of an older statement here
+		if kind == wire.ResponseOK { // MySQL reports an earlier statement's warning count here
 			if len(p) == 5 {
 				p[1], p[2] = 0, 0
 			} else if len(p) >= 7 {
@@ -131,66 +131,66 @@ func packets(t *testing.T, c *client.Conn, kind wire.ResponseKind, command []byt
 	return out.String()
 }
 
-// cursors opens cursors, fetches from them, and leaves them in every way, in transactions and outside.
-func (b *bed) cursors(t *testing.T, deprecate bool) {
+// cursors opens cursors, fetches from them and closes them in every possible way, inside and outside transactions.
+func (b *fixture) cursors(t *testing.T, deprecate bool) {
 	p := b.pair(t, client.Config{DeprecateEOF: deprecate, SessionTrack: deprecate})
 	p.exec("DROP TABLE IF EXISTS cu")
 	p.exec("CREATE TABLE cu (id INT PRIMARY KEY, v VARCHAR(20))")
 	p.exec("INSERT INTO cu VALUES (1, 'a'), (2, NULL), (3, 'c'), (4, 'd'), (5, 'e')")
 	st := p.prepare("SELECT id, v FROM cu WHERE id >= ? ORDER BY id")
 	other := p.prepare("SELECT v FROM cu ORDER BY id")
-	twin := p.prepare("SELECT id, v FROM cu WHERE id >= ? ORDER BY id")
+	duplicate := p.prepare("SELECT id, v FROM cu WHERE id >= ? ORDER BY id")
 	open := func(st statement, from ...int64) {
 		t.Helper()
 		var params []wire.Param
 		for _, n := range from {
 			params = append(params, wire.IntParam(n))
 		}
-		p.same("execute", wire.ResponseQuery, st, func(id uint32) []byte {
+		p.expectSame("execute", wire.ResponseQuery, st, func(id uint32) []byte {
 			return wire.AppendStmtExecute(nil, id, wire.CursorReadOnly, params, nil, 0)
 		})
 	}
 	fetch := func(st statement, n uint32) {
 		t.Helper()
-		p.same(fmt.Sprintf("fetch %d", n), wire.ResponseFetch, st, func(id uint32) []byte { return wire.AppendFetch(nil, id, n) })
+		p.expectSame(fmt.Sprintf("fetch %d", n), wire.ResponseFetch, st, func(id uint32) []byte { return wire.AppendFetch(nil, id, n) })
 	}
 	reset := func(st statement) {
 		t.Helper()
-		p.same("reset", wire.ResponseOK, st, func(id uint32) []byte {
+		p.expectSame("reset", wire.ResponseOK, st, func(id uint32) []byte {
 			return []byte{wire.ComStmtReset, byte(id), byte(id >> 8), byte(id >> 16), byte(id >> 24)}
 		})
 	}
 	rest := func(st statement) { t.Helper(); fetch(st, 100); fetch(st, 1) }
 
-	fetch(st, 1) // nothing is open
+	fetch(st, 1) // no open cursor
 	open(st, 1)
 	fetch(st, 2)
 	fetch(st, 0)
-	fetch(st, 3) // exactly the rest: more may follow
+	fetch(st, 3) // exactly the remaining rows; the cursor stays open
 	fetch(st, 3)
-	fetch(st, 1) // has ended
+	fetch(st, 1) // the cursor is exhausted
 	open(st, 6)
 	rest(st)
 	open(st, 1)
 	fetch(st, 1)
-	open(st, 4) // in place of the one before
+	open(st, 4) // replaces the previous cursor
 	rest(st)
 	open(st, 1)
 	reset(st)
 	fetch(st, 1)
 
-	open(st, 1) // several at a time, and other statements meanwhile
+	open(st, 1) // several cursors, interleaved with other statements
 	open(other)
-	open(twin, 4)
+	open(duplicate, 4)
 	fetch(st, 1)
 	p.exec("UPDATE cu SET v = 'later' WHERE id = 5")
 	fetch(other, 2)
-	fetch(twin, 1)
+	fetch(duplicate, 1)
 	rest(st)
 	rest(other)
-	rest(twin)
+	rest(duplicate)
 
-	p.exec("BEGIN") // cursors outlive transactions, and begin before them
+	p.exec("BEGIN") // cursors span transaction boundaries
 	open(st, 1)
 	fetch(st, 1)
 	open(other)
@@ -199,8 +199,8 @@ func (b *bed) cursors(t *testing.T, deprecate bool) {
 	p.exec("BEGIN")
 	p.exec("INSERT INTO cu VALUES (6, 'f')")
 	fetch(other, 1)
-	open(twin, 1)
-	rest(twin)
+	open(duplicate, 1)
+	rest(duplicate)
 	p.exec("ROLLBACK")
 	rest(st)
 	rest(other)
@@ -211,7 +211,7 @@ func (b *bed) cursors(t *testing.T, deprecate bool) {
 	rest(st)
 
 	open(st, 1)
-	for _, c := range []*client.Conn{p.direct, p.gated} {
+	for _, c := range []*client.Conn{p.direct, p.proxied} {
 		if err := c.ResetConnection(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -219,12 +219,12 @@ func (b *bed) cursors(t *testing.T, deprecate bool) {
 	fetch(st, 1)
 }
 
-// shardedCursors opens a cursor where one shard has the rows, and gets the rows at once where several have.
-func (b *bed) shardedCursors(t *testing.T) {
+// shardedCursors checks that a single-shard query opens a cursor and that a multi-shard query returns its rows immediately.
+func (b *fixture) shardedCursors(t *testing.T) {
 	c := b.dial(t, "shop")
-	must(t, c, "CREATE TABLE IF NOT EXISTS customer (id BIGINT PRIMARY KEY, name VARCHAR(40))")
-	must(t, c, "DELETE FROM customer")
-	must(t, c, "INSERT INTO customer (id, name) VALUES (1, 'a'), (2, 'b'), (3, 'c'), (4, 'd')")
+	mustExec(t, c, "CREATE TABLE IF NOT EXISTS customer (id BIGINT PRIMARY KEY, name VARCHAR(40))")
+	mustExec(t, c, "DELETE FROM customer")
+	mustExec(t, c, "INSERT INTO customer (id, name) VALUES (1, 'a'), (2, 'b'), (3, 'c'), (4, 'd')")
 	for _, tt := range []struct {
 		query  string
 		params []wire.Param
@@ -271,11 +271,11 @@ func (b *bed) shardedCursors(t *testing.T) {
 	}
 }
 
-// cursorsAndPool counts the connections that cursors keep from others: bounded while they are open, none afterwards.
-func (b *bed) cursorsAndPool(t *testing.T) {
+// cursorsAndPool checks that open cursors pin a bounded number of pooled connections and release them when closed.
+func (b *fixture) cursorsAndPool(t *testing.T) {
 	c := b.dial(t, "main")
-	must(t, c, "CREATE TABLE IF NOT EXISTS cp (id INT PRIMARY KEY)")
-	must(t, c, "REPLACE INTO cp VALUES (1), (2), (3)")
+	mustExec(t, c, "CREATE TABLE IF NOT EXISTS cp (id INT PRIMARY KEY)")
+	mustExec(t, c, "REPLACE INTO cp VALUES (1), (2), (3)")
 	inUse := func() int {
 		s := b.gw.targets.Current().Keyspaces["main"].Shards[0].Primary.Pool.Stats()
 		return s.Open - s.Idle
@@ -310,14 +310,14 @@ func (b *bed) cursorsAndPool(t *testing.T) {
 			}
 		}
 	}
-	if err := c.Ping(t.Context()); err != nil { // closing has no answer
+	if err := c.Ping(t.Context()); err != nil { // COM_STMT_CLOSE has no response
 		t.Fatal(err)
 	}
 	if n := inUse() - before; n != open/2 {
 		t.Errorf("%d connections are in use with %d cursors open", n, open/2)
 	}
-	must(t, c, "BEGIN")
-	for range 3 { // those of a transaction are on its connection
+	mustExec(t, c, "BEGIN")
+	for range 3 { // these cursors share the transaction's connection
 		st, err := c.Prepare(t.Context(), "SELECT id FROM cp ORDER BY id")
 		if err != nil {
 			t.Fatal(err)
@@ -333,7 +333,7 @@ func (b *bed) cursorsAndPool(t *testing.T) {
 	if n := inUse() - before; n != open/2+1 {
 		t.Errorf("%d connections are in use with %d cursors open and a transaction", n, open/2)
 	}
-	must(t, c, "ROLLBACK")
+	mustExec(t, c, "ROLLBACK")
 	if err := c.ResetConnection(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -342,12 +342,12 @@ func (b *bed) cursorsAndPool(t *testing.T) {
 	}
 }
 
-// commands sends every command, well made and not. What a server does for its administrators the gateway refuses.
-func (b *bed) commands(t *testing.T, deprecate bool) {
+// commands sends every protocol command, both well-formed and malformed. The gateway must reject administrative commands.
+func (b *fixture) commands(t *testing.T, deprecate bool) {
 	p := b.pair(t, client.Config{DeprecateEOF: deprecate, SessionTrack: deprecate, MultiStatements: true, QueryAttributes: true})
 	p.exec("DROP TABLE IF EXISTS fl")
 	p.exec("CREATE TABLE fl (id INT PRIMARY KEY, v VARCHAR(20) DEFAULT 'x', n DECIMAL(5, 2) NOT NULL)")
-	maria := b.family == servers.MariaDB
+	maria := b.flavor == servers.MariaDB
 	query := []byte{wire.ComQuery}
 	if !maria {
 		query = append(query, 0, 1) // no query attributes
@@ -356,7 +356,7 @@ func (b *bed) commands(t *testing.T, deprecate bool) {
 	type command struct {
 		what, payload string
 		kind          wire.ResponseKind
-		own           string // the gateway's answer, where it is meant to be another
+		wantGateway   string // set if the gateway intentionally differs from the server
 	}
 	list := []command{
 		{"ping", "\x0e", wire.ResponseOK, ""},
@@ -365,28 +365,28 @@ func (b *bed) commands(t *testing.T, deprecate bool) {
 		{"multi-statements on", "\x1b\x00\x00", wire.ResponseOK, ""},
 		{"two statements, on", sql("DO 1; DO 2"), wire.ResponseQuery, ""},
 		{"an error in the middle", sql("SELECT 1 AS a; SELECT nothing; SELECT 2"), wire.ResponseQuery, ""},
-		{"results and none in turn", sql("SELECT 1 AS a; DO 1; SELECT 2 AS b; SET @a = 1"), wire.ResponseQuery, ""},
+		{"alternating result sets and OK packets", sql("SELECT 1 AS a; DO 1; SELECT 2 AS b; SET @a = 1"), wire.ResponseQuery, ""},
 		{"unknown option", "\x1b\x09\x00", wire.ResponseOK, ""},
 		{"empty statement", sql(""), wire.ResponseQuery, ""},
 		{"semicolon", sql(";"), wire.ResponseQuery, ""},
 		{"blanks", sql(" \n\t "), wire.ResponseQuery, ""},
 		{"a comment", sql("/* nothing */"), wire.ResponseQuery, ""},
-		{"a comment to the end", sql("-- nothing"), wire.ResponseQuery, ""},
+		{"a line comment", sql("-- nothing"), wire.ResponseQuery, ""},
 		{"zero byte", sql("\x00"), wire.ResponseQuery, ""},
-		{"prepare nothing", "\x16", wire.ResponsePrepare, ""},
+		{"prepare an empty statement", "\x16", wire.ResponsePrepare, ""},
 		{"prepare two", "\x16DO 1; DO 2", wire.ResponsePrepare, ""},
 		{"database", "\x02main", wire.ResponseOK, ""},
-		{"no database's name", "\x02", wire.ResponseOK, ""},
+		{"empty database name", "\x02", wire.ResponseOK, ""},
 		{"unknown database", "\x02no", wire.ResponseOK, ""},
 		{"field list", "\x04fl\x00", wire.ResponseFieldList, ""},
 		{"field list with a pattern", "\x04fl\x00v%", wire.ResponseFieldList, ""},
 		{"use", sql("USE main"), wire.ResponseQuery, ""},
-		{"use nothing known", sql("USE nothing"), wire.ResponseQuery, ""},
-		{"field list of nothing", "\x04nowhere\x00", wire.ResponseFieldList, ""},
-		{"execute what is unknown", "\x17\xe7\x03\x00\x00\x00\x01\x00\x00\x00", wire.ResponseQuery, ""},
-		{"fetch from what is unknown", "\x1c\xe7\x03\x00\x00\x01\x00\x00\x00", wire.ResponseFetch, ""},
-		{"reset what is unknown", "\x1a\xe7\x03\x00\x00", wire.ResponseOK, ""},
-		{"kill nobody", "\x0c\xff\xff\xff\x7f", wire.ResponseOK, "error 1094 HY000\n"},
+		{"use an unknown database", sql("USE nothing"), wire.ResponseQuery, ""},
+		{"field list of an unknown table", "\x04nowhere\x00", wire.ResponseFieldList, ""},
+		{"execute an unknown statement", "\x17\xe7\x03\x00\x00\x00\x01\x00\x00\x00", wire.ResponseQuery, ""},
+		{"fetch from an unknown statement", "\x1c\xe7\x03\x00\x00\x01\x00\x00\x00", wire.ResponseFetch, ""},
+		{"reset an unknown statement", "\x1a\xe7\x03\x00\x00", wire.ResponseOK, ""},
+		{"kill an unknown connection", "\x0c\xff\xff\xff\x7f", wire.ResponseOK, "error 1094 HY000\n"},
 		{"debug", "\x0d", wire.ResponseOK, "error 1227 42000\n"},
 		{"binlog dump", "\x12\x04\x00\x00\x00\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
 		{"binlog dump by gtid", "\x1e\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
@@ -400,19 +400,19 @@ func (b *bed) commands(t *testing.T, deprecate bool) {
 		list = append(list, command{fmt.Sprintf("command %#x", c), string([]byte{byte(c)}), wire.ResponseOK, ""})
 	}
 	for _, c := range list {
-		if c.own == "" {
-			p.same(c.what, c.kind, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte(c.payload) })
-		} else if got := packets(t, p.gated, c.kind, []byte(c.payload)); got != c.own {
+		if c.wantGateway == "" {
+			p.expectSame(c.what, c.kind, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte(c.payload) })
+		} else if got := packets(t, p.proxied, c.kind, []byte(c.payload)); got != c.wantGateway {
 			t.Errorf("%s: the gateway answers %s", c.what, got)
 		}
-		p.same("ping after "+c.what, wire.ResponseOK, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte{wire.ComPing} })
+		p.expectSame("ping after "+c.what, wire.ResponseOK, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte{wire.ComPing} })
 	}
 }
 
-// statements executes prepared statements, with and without faults in what is sent.
-func (b *bed) statements(t *testing.T, deprecate bool) {
+// statements executes prepared statements with valid and malformed packets.
+func (b *fixture) statements(t *testing.T, deprecate bool) {
 	p := b.pair(t, client.Config{DeprecateEOF: deprecate, SessionTrack: deprecate, QueryAttributes: true})
-	caps := p.gated.Caps()
+	caps := p.proxied.Caps()
 	if caps != p.direct.Caps()&caps {
 		t.Fatalf("the gateway offers %#x beyond the server's", caps&^p.direct.Caps())
 	}
@@ -425,17 +425,17 @@ func (b *bed) statements(t *testing.T, deprecate bool) {
 	call := p.prepare("CALL two(?, ?)")
 	execute := func(st statement, what string, change func([]byte) []byte, params ...wire.Param) {
 		t.Helper()
-		p.same(what, wire.ResponseQuery, st, func(id uint32) []byte {
+		p.expectSame(what, wire.ResponseQuery, st, func(id uint32) []byte {
 			return change(wire.AppendStmtExecute(nil, id, 0, params, nil, caps))
 		})
 	}
-	as := func(p []byte) []byte { return p }
+	unchanged := func(p []byte) []byte { return p }
 	long := func(param uint16, data string) {
 		t.Helper()
 		for _, side := range []struct {
 			c  *client.Conn
 			id uint32
-		}{{p.direct, insert.direct.ID}, {p.gated, insert.gated.ID}} {
+		}{{p.direct, insert.direct.ID}, {p.proxied, insert.proxied.ID}} {
 			w := side.c.Wire()
 			w.SetSeq(0)
 			err := w.WritePacket(wire.AppendLongData(nil, wire.LongData{ID: side.id, Param: param, Data: []byte(data)}))
@@ -450,38 +450,38 @@ func (b *bed) statements(t *testing.T, deprecate bool) {
 	text := func(s string) wire.Param { return wire.TextParam(s) }
 	sent := func(s string) wire.Param { return wire.Param{Type: wire.TypeBlob, Long: true, Raw: []byte(s)} }
 
-	execute(insert, "insert", as, wire.IntParam(1), text("one"))
-	execute(insert, "insert twice", as, wire.IntParam(1), text("one"))
-	execute(insert, "insert null", as, wire.IntParam(2), wire.NullParam())
-	execute(read, "read", as, wire.IntParam(1))
-	execute(read, "read null", as, wire.IntParam(2))
-	execute(read, "read nothing", as, wire.IntParam(77))
-	execute(read, "read by text", as, text("1"))
+	execute(insert, "insert", unchanged, wire.IntParam(1), text("one"))
+	execute(insert, "insert twice", unchanged, wire.IntParam(1), text("one"))
+	execute(insert, "insert null", unchanged, wire.IntParam(2), wire.NullParam())
+	execute(read, "read", unchanged, wire.IntParam(1))
+	execute(read, "read null", unchanged, wire.IntParam(2))
+	execute(read, "read nothing", unchanged, wire.IntParam(77))
+	execute(read, "read by text", unchanged, text("1"))
 
 	long(1, "in two ")
 	long(1, "pieces")
-	execute(insert, "long data", as, wire.IntParam(3), sent(""))
-	execute(read, "read long data", as, wire.IntParam(3))
+	execute(insert, "long data", unchanged, wire.IntParam(3), sent(""))
+	execute(read, "read long data", unchanged, wire.IntParam(3))
 	long(1, "dropped")
-	p.same("reset drops long data", wire.ResponseOK, insert, func(id uint32) []byte {
+	p.expectSame("reset drops long data", wire.ResponseOK, insert, func(id uint32) []byte {
 		return []byte{wire.ComStmtReset, byte(id), byte(id >> 8), byte(id >> 16), byte(id >> 24)}
 	})
-	execute(insert, "after reset", as, wire.IntParam(4), text("given"))
-	execute(read, "read after reset", as, wire.IntParam(4))
+	execute(insert, "after reset", unchanged, wire.IntParam(4), text("given"))
+	execute(read, "read after reset", unchanged, wire.IntParam(4))
 	long(9, "of no parameter")
-	execute(insert, "after long data of no parameter", as, wire.IntParam(5), text("x"))
-	p.same("reset", wire.ResponseOK, insert, func(id uint32) []byte {
+	execute(insert, "after long data for an unknown parameter", unchanged, wire.IntParam(5), text("x"))
+	p.expectSame("reset", wire.ResponseOK, insert, func(id uint32) []byte {
 		return []byte{wire.ComStmtReset, byte(id), byte(id >> 8), byte(id >> 16), byte(id >> 24)}
 	})
-	execute(insert, "and again", as, wire.IntParam(6), text("x"))
+	execute(insert, "and again", unchanged, wire.IntParam(6), text("x"))
 	long(1, "")
-	execute(insert, "empty long data", as, wire.IntParam(7), sent(""))
-	execute(read, "read empty long data", as, wire.IntParam(7))
+	execute(insert, "empty long data", unchanged, wire.IntParam(7), sent(""))
+	execute(read, "read empty long data", unchanged, wire.IntParam(7))
 
-	execute(insert, "cut in the types", func(p []byte) []byte { return p[:14] }, wire.IntParam(8), text("abc"))
-	execute(insert, "cut in the head", func(p []byte) []byte { return p[:7] }, wire.IntParam(8), text("abc"))
-	execute(read, "alive", as, wire.IntParam(1))
+	execute(insert, "truncated parameter types", func(p []byte) []byte { return p[:14] }, wire.IntParam(8), text("abc"))
+	execute(insert, "truncated header", func(p []byte) []byte { return p[:7] }, wire.IntParam(8), text("abc"))
+	execute(read, "alive", unchanged, wire.IntParam(1))
 
-	execute(call, "several results of a call", as, wire.IntParam(5), wire.NullParam())
-	execute(call, "and again", as, wire.IntParam(6), wire.NullParam())
+	execute(call, "several results of a call", unchanged, wire.IntParam(5), wire.NullParam())
+	execute(call, "and again", unchanged, wire.IntParam(6), wire.NullParam())
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// forgotten waits until no server has a record or a decision of a transaction any more.
-func (b *bed) forgotten(t *testing.T) {
+// waitRedoPurged waits until no server has any redo records or commit decisions left.
+func (b *fixture) waitRedoPurged(t *testing.T) {
 	t.Helper()
 	limit := time.NewTimer(10 * time.Second)
 	defer limit.Stop()
@@ -26,13 +26,13 @@ func (b *bed) forgotten(t *testing.T) {
 		select {
 		case <-tick.C:
 		case <-limit.C:
-			t.Fatalf("server %d keeps %d redo rows and %d decisions", i, redo, decisions)
+			t.Fatalf("server %d still has %d redo rows and %d decisions", i, redo, decisions)
 		}
 	}
 }
 
-// testRepeat holds what transactions over several shards do with statements that recovery could not repeat exactly.
-func (b *bed) testRepeat(t *testing.T) {
+// testReplaySafety checks how multi-shard transactions handle statements that are unsafe for replay during recovery.
+func (b *fixture) testReplaySafety(t *testing.T) {
 	d := b.open(t, "shop", "interpolateParams=true")
 	d.SetMaxOpenConns(1)
 	var ids [2]int
@@ -48,21 +48,21 @@ func (b *bed) testRepeat(t *testing.T) {
 	}
 	run(t, d, "UPDATE customer SET name = 'before'")
 	const (
-		limited = "UPDATE customer SET name = 'after' WHERE id = ? LIMIT 1"
-		plain   = "UPDATE customer SET name = 'after' WHERE id = ?"
-		random  = "UPDATE customer SET name = UUID() WHERE id = ?"
-		drawn   = "INSERT INTO orders VALUES (?, 7, RAND() * 100)"
-		drawn2  = "INSERT INTO orders (no, customer_id, amount) VALUES (8, ?, RAND()), (9, ?, 1 + RAND())"
+		limited     = "UPDATE customer SET name = 'after' WHERE id = ? LIMIT 1"
+		plain       = "UPDATE customer SET name = 'after' WHERE id = ?"
+		random      = "UPDATE customer SET name = UUID() WHERE id = ?"
+		insertRand  = "INSERT INTO orders VALUES (?, 7, RAND() * 100)"
+		insertRand2 = "INSERT INTO orders (no, customer_id, amount) VALUES (8, ?, RAND()), (9, ?, 1 + RAND())"
 	)
 	for _, c := range []struct {
 		name       string
 		statements [][]any
-		refused    string
+		wantErr    string
 	}{
 		{"plain", [][]any{{plain, one}, {plain, other}}, ""},
-		{"one part that must not be replayed", [][]any{{plain, one}, {limited, other}}, ""},
-		{"two of them", [][]any{{limited, one}, {random, other}}, "PLR1215"},
-		{"drawn before", [][]any{{drawn, one}, {drawn, other}, {drawn2, one, one}, {drawn2, other, other}}, ""},
+		{"one participant unsafe for replay", [][]any{{plain, one}, {limited, other}}, ""},
+		{"two participants unsafe for replay", [][]any{{limited, one}, {random, other}}, "PLR1215"},
+		{"pre-evaluated random values", [][]any{{insertRand, one}, {insertRand, other}, {insertRand2, one, one}, {insertRand2, other, other}}, ""},
 		{"temporary tables", [][]any{{"CREATE TEMPORARY TABLE main.tmp (a int)"}, {"INSERT INTO main.tmp VALUES (1)"}, {limited, one}}, "PLR1215"},
 	} {
 		for _, prepared := range []bool{false, true} {
@@ -79,27 +79,27 @@ func (b *bed) testRepeat(t *testing.T) {
 			}
 			seen := rows(t, tx, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2")
 			err = tx.Commit()
-			if c.refused == "" && err != nil || c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused)) {
-				t.Errorf("%s, prepared %v: %v, want %q", c.name, prepared, err, c.refused)
+			if c.wantErr == "" && err != nil || c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
+				t.Errorf("%s, prepared %v: %v, want %q", c.name, prepared, err, c.wantErr)
 			}
 			if got := rows(t, d, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2"); got != seen {
 				t.Errorf("%s, prepared %v: %q after the commit, %q before", c.name, prepared, got, seen)
 			}
-			if got := name(one) + name(other); c.refused != "" && got != "beforebefore" {
+			if got := name(one) + name(other); c.wantErr != "" && got != "beforebefore" {
 				t.Errorf("%s, prepared %v: %q after a commit that was refused", c.name, prepared, got)
 			}
 		}
 	}
-	// Nobody has seen what a single statement does before it is committed.
+	// An autocommit statement is allowed, because no client sees its effects before the commit.
 	run(t, d, "UPDATE customer SET name = LEFT(UUID(), 36)")
 	if name(one) == "before" || name(other) == "before" {
-		t.Error("a statement over all shards has not changed all")
+		t.Error("a scatter update did not change all shards")
 	}
-	b.forgotten(t)
+	b.waitRedoPurged(t)
 	changeSettings(t, b.open(t, "shop", ""), one, other)
 }
 
-// changeSettings holds that variables may change inside a transaction over several shards.
+// changeSettings checks that session variables can change inside a multi-shard transaction.
 func changeSettings(t *testing.T, d *sql.DB, ids ...int) {
 	t.Helper()
 	d.SetMaxOpenConns(1)

@@ -7,51 +7,51 @@ import (
 	"testing"
 )
 
-// cut ends all sessions of a server, as a server does that ends its reign.
-func (b *bed) cut(t *testing.T, server int) {
+// killAllSessions kills all sessions on a server, as happens when a primary is demoted.
+func (b *fixture) killAllSessions(t *testing.T, server int) {
 	t.Helper()
 	d := b.direct(t, server, "")
 	d.SetMaxOpenConns(1)
-	for _, id := range strings.Fields(rows(t, d, "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', 'event_scheduler') AND command IN ('Sleep', 'Query', 'Execute')")) { // one that has answered may not sleep yet
-		_, _ = d.Exec("KILL " + id) // it may have ended by itself
+	for _, id := range strings.Fields(rows(t, d, "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', 'event_scheduler') AND command IN ('Sleep', 'Query', 'Execute')")) { // a session may not be in Sleep yet after responding
+		_, _ = d.Exec("KILL " + id) // the session may already be gone
 	}
-	b.until(t, "the end of the sessions", func() bool {
+	b.waitFor(t, "the end of the sessions", func() bool {
 		return rows(t, d, "SELECT COUNT(*) FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND command = 'Killed'") == "0\n"
 	})
 }
 
-// procedures: one that fails inside its own transaction leaves that to nobody else.
-func (b *bed) procedures(t *testing.T) {
+// procedures checks that a procedure that fails inside its own transaction does not leak that transaction to another client.
+func (b *fixture) procedures(t *testing.T) {
 	c := b.dial(t, "main")
 	for _, q := range []string{
 		"CREATE TABLE half (id INT PRIMARY KEY)",
 		"CREATE PROCEDURE half() BEGIN START TRANSACTION; INSERT INTO half VALUES (1); INSERT INTO half VALUES (1); COMMIT; END",
 		"CREATE PROCEDURE off() BEGIN SET autocommit = 0; SIGNAL SQLSTATE '45000'; END",
 	} {
-		must(t, c, q)
+		mustExec(t, c, q)
 	}
 	for i := range 5 {
 		expect(t, c, "CALL half()", "error 1062")
 		expect(t, c, "CALL off()", "error 1644")
-		must(t, c, "BEGIN")
+		mustExec(t, c, "BEGIN")
 		expect(t, c, "CALL off()", "error 1644")
-		must(t, c, "ROLLBACK")
+		mustExec(t, c, "ROLLBACK")
 		other := b.dial(t, "main")
-		must(t, other, fmt.Sprintf("INSERT INTO half VALUES (%d)", 10+i))
+		mustExec(t, other, fmt.Sprintf("INSERT INTO half VALUES (%d)", 10+i))
 		_ = other.Close()
 	}
 	if got := strings.Fields(rows(t, b.direct(t, b.mainServer(t), "main"), "SELECT id FROM half ORDER BY id")); strings.Join(got, " ") != "10 11 12 13 14" {
-		t.Errorf("there are %v", got)
+		t.Errorf("got rows %v", got)
 	}
-	expect(t, c, "SELECT GET_LOCK('half', 0)", "1") // the connection is kept from now on
+	expect(t, c, "SELECT GET_LOCK('half', 0)", "1") // reserves the connection
 	expect(t, c, "CALL half()", "error 1062")
-	must(t, b.dial(t, "main"), "INSERT INTO half VALUES (1)")
+	mustExec(t, b.dial(t, "main"), "INSERT INTO half VALUES (1)")
 }
 
-// functions: what one sets is not there for the next client of its connection.
-func (b *bed) functions(t *testing.T) {
+// functions checks that variables set by a stored function do not leak to the next user of the connection.
+func (b *fixture) functions(t *testing.T) {
 	c := b.dial(t, "main")
-	must(t, c, "CREATE FUNCTION leaving(n INT) RETURNS INT DETERMINISTIC BEGIN SET @left = 7, SESSION sql_select_limit = 0; RETURN n; END")
+	mustExec(t, c, "CREATE FUNCTION leaving(n INT) RETURNS INT DETERMINISTIC BEGIN SET @left = 7, SESSION sql_select_limit = 0; RETURN n; END")
 	for range 3 {
 		expect(t, c, "SELECT leaving(1)", "1")
 		expect(t, b.dial(t, "main"), "SELECT @left := IFNULL(@left, 0) + 1", "1")
@@ -59,8 +59,8 @@ func (b *bed) functions(t *testing.T) {
 	}
 }
 
-// mainServer is the server of the keyspace main.
-func (b *bed) mainServer(t *testing.T) int {
+// mainServer returns the index of the server that hosts keyspace main.
+func (b *fixture) mainServer(t *testing.T) int {
 	t.Helper()
 	for i := range b.servers {
 		if rows(t, b.direct(t, i, ""), "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'main' AND table_name = 'half'") == "1\n" {
@@ -71,8 +71,8 @@ func (b *bed) mainServer(t *testing.T) int {
 	return 0
 }
 
-// lostLocks: a transaction does not commit what it has written on the strength of rows whose locks are gone.
-func (b *bed) lostLocks(t *testing.T) {
+// lostLocks checks that a transaction cannot commit its writes after losing the row locks it took on another shard.
+func (b *fixture) lostLocks(t *testing.T) {
 	for _, prepared := range []bool{false, true} {
 		d := b.open(t, "shop", map[bool]string{false: "interpolateParams=true", true: ""}[prepared])
 		tx, err := d.Begin()
@@ -81,58 +81,58 @@ func (b *bed) lostLocks(t *testing.T) {
 		}
 		rows(t, tx, "SELECT v FROM sbtest1 WHERE id = ? FOR UPDATE", 1)
 		run(t, tx, "UPDATE sbtest1 SET v = 40 WHERE id = ?", 4)
-		b.cut(t, 0)
+		b.killAllSessions(t, 0)
 		if err := tx.Commit(); err == nil || !strings.Contains(err.Error(), "PLR1204") {
 			t.Errorf("COMMIT without the locks: %v", err)
 		}
 	}
 	c := b.dial(t, "shop")
 	expect(t, c, allRows, "1|1 2|2 3|3 4|4 6|6 7|7")
-	must(t, c, "BEGIN")
+	mustExec(t, c, "BEGIN")
 	expect(t, c, "SELECT v FROM sbtest1 WHERE id = 1", "1")
-	must(t, c, "UPDATE sbtest1 SET v = 40 WHERE id = 4")
-	b.cut(t, 0)
-	must(t, c, "COMMIT") // it has only read there
+	mustExec(t, c, "UPDATE sbtest1 SET v = 40 WHERE id = 4")
+	b.killAllSessions(t, 0)
+	mustExec(t, c, "COMMIT") // the lost shard had only non-locking reads
 	expect(t, c, allRows, "1|1 2|2 3|3 4|40 6|6 7|7")
 }
 
-// halves: a transaction that has lost one of its servers is rolled back on the others, whatever statement finds out.
-func (b *bed) halves(t *testing.T) {
+// oneShardLost checks that a transaction that loses one server is rolled back on the others, whichever statement detects the loss.
+func (b *fixture) oneShardLost(t *testing.T) {
 	for _, q := range []string{"SET @n = (SELECT v FROM sbtest1 WHERE id = 4)", "SELECT v FROM sbtest1 WHERE id = 4", "SELECT SUM(v) FROM sbtest1", "SELECT @x := v FROM sbtest1 WHERE id = 4", "UPDATE sbtest1 SET v = 5 WHERE id IN (3, 4)", "SHOW VARIABLES"} {
 		c := b.dial(t, "shop")
-		must(t, c, "BEGIN")
-		at, here, there := 1, 1, 4
-		if q == "SHOW VARIABLES" { // it asks the first shard
-			at, here, there = 0, 4, 1
+		mustExec(t, c, "BEGIN")
+		lostServer, writeID, readID := 1, 1, 4
+		if q == "SHOW VARIABLES" { // routed to the first shard
+			lostServer, writeID, readID = 0, 4, 1
 		}
-		must(t, c, fmt.Sprintf("UPDATE sbtest1 SET v = 10 WHERE id = %d", here))
-		expect(t, c, fmt.Sprintf("SELECT v FROM sbtest1 WHERE id = %d", there), strconv.Itoa(there))
-		b.cut(t, at)
+		mustExec(t, c, fmt.Sprintf("UPDATE sbtest1 SET v = 10 WHERE id = %d", writeID))
+		expect(t, c, fmt.Sprintf("SELECT v FROM sbtest1 WHERE id = %d", readID), strconv.Itoa(readID))
+		b.killAllSessions(t, lostServer)
 		expect(t, c, q, "error 1213")
-		must(t, c, "COMMIT")
+		mustExec(t, c, "COMMIT")
 		expect(t, c, allRows, "1|1 2|2 3|3 4|4 6|6 7|7")
 	}
 }
 
-// lostSession: who has lost a named lock or a temporary table with its server is told so, and has to connect again.
-func (b *bed) lostSession(t *testing.T) {
+// lostSession checks that a client that loses a named lock or temporary table with its server gets an error and must reconnect.
+func (b *fixture) lostSession(t *testing.T) {
 	for _, q := range []string{"SELECT GET_LOCK('l', 0)", "CREATE TEMPORARY TABLE main.tmp (a INT)", "LOCK TABLES sbtest1 READ"} {
 		c := b.dial(t, "shop")
-		if got := answer(c, q); strings.HasPrefix(got, "error") {
+		if got := runLine(c, q); strings.HasPrefix(got, "error") {
 			t.Fatalf("%s: %s", q, got)
 		}
 		for i := range b.servers {
-			b.cut(t, i)
+			b.killAllSessions(t, i)
 		}
 		expect(t, c, "SELECT 1", "error 1053")
 		if _, err := c.Exec(t.Context(), "SELECT 1"); err == nil {
-			t.Errorf("after %s the session goes on without what it had", q)
+			t.Errorf("session continued after losing the state created by %s", q)
 		}
 	}
 }
 
-// ownRows: an INSERT may read other rows of its own key, also where the key is known only when it is executed.
-func (b *bed) ownRows(t *testing.T) {
+// insertWithSubquery checks that an INSERT can read rows with its own sharding key, even if the key is known only at execution time.
+func (b *fixture) insertWithSubquery(t *testing.T) {
 	d := b.open(t, "shop", "")
 	run(t, d, "DROP TABLE IF EXISTS orders")
 	run(t, d, "CREATE TABLE orders (customer_id bigint NOT NULL PRIMARY KEY, a int)")
@@ -143,29 +143,29 @@ func (b *bed) ownRows(t *testing.T) {
 		t.Errorf("the rows have %q", got)
 	}
 	if _, err := d.Exec("INSERT INTO orders (customer_id, a) VALUES (?, (SELECT v FROM sbtest1 WHERE id = ?))", 2, 6); err == nil {
-		t.Error("a row of another shard is read")
+		t.Error("INSERT with a subquery on another shard succeeded")
 	}
 	run(t, d, "DROP TABLE orders")
 }
 
-// freed: who has given its lock back goes on when the server is lost that had it.
-func (b *bed) freed(t *testing.T) {
+// releasedLock checks that a session that has released its named lock survives the loss of that server.
+func (b *fixture) releasedLock(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SELECT GET_LOCK('l', 0)", "1")
 	expect(t, c, "SELECT RELEASE_LOCK('l')", "1")
 	for i := range b.servers {
-		b.cut(t, i)
+		b.killAllSessions(t, i)
 	}
-	answer(c, allRows) // a server may close the socket a moment after the session has ended, in the middle of this
+	runLine(c, allRows) // may fail: the server can close a killed session's socket late
 	expect(t, c, allRows, "1|1 2|2 3|3 4|4 6|6 7|7")
 }
 
-// refused: settings that would let a client write past what the gateway has read.
-func (b *bed) refused(t *testing.T) {
+// unsafeSettings checks that the gateway rejects settings that would let a client smuggle SQL past its parser.
+func (b *fixture) unsafeSettings(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SET NAMES gbk", "error 1231")
 	expect(t, c, "SET character_set_client = 'sjis'", "error 1231")
 	expect(t, c, "SET character_set_client = 28", "error 1115")
 	expect(t, c, "SET SESSION `sort_buffer_size = 262144, sql_log_bin` = 0", "error 1193")
-	must(t, c, "SET NAMES latin1")
+	mustExec(t, c, "SET NAMES latin1")
 }

@@ -18,54 +18,51 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// The scripts of testdata/twin are run on a server itself and through the gateway, and every answer has to be the same:
-// rows, names of columns, errors, affected rows, generated ids, numbers of warnings and the status flags that clients
-// act upon. A line is a statement, or begins with a directive:
+// TestDifferential runs the scripts in testdata/twin directly on a server and through the gateway. The responses must match in rows, column names, errors, affected rows, insert IDs, warning counts and the status flags that clients depend on. Each line is a statement or starts with a directive:
 //
 //	#            a comment
-//	@mysql       for MySQL alone; @mariadb for MariaDB alone
-//	@loose       only whether there is an error is compared: the answer is meant to be another
-//	@conn NAME   the next lines are sent on this connection
-//	@reset, @ping, @init DB, @change DB, @option N, @fields TABLE   commands of the protocol
-//	@exec SQL    as prepared statement without parameters
-//	@bag SQL     the rows may come in any order
+//	@mysql       MySQL only; @mariadb: MariaDB only
+//	@loose       compare only success or failure; the responses differ by design
+//	@conn NAME   send the following lines on this connection
+//	@reset, @ping, @init DB, @change DB, @option N, @fields TABLE   protocol commands
+//	@exec SQL    run as a prepared statement without parameters
+//	@bag SQL     ignore the row order
 //
-// The scripts of testdata/twin are for the unsharded keyspace main, those of testdata/twin/sharded for shop, whose tables
-// are on two shards.
-func TestTwin(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
-			// On the second server a database main has no other users; shop needs a server of its own.
-			b.twins(t, "testdata/twin/*.sql", b.servers[1].Addr, "main")
-			own := servers.Start(t, family)
-			d := connect(t, own.Addr, "")
-			must(t, d, "CREATE DATABASE shop")
-			must(t, d, "CREATE DATABASE main")
-			b.twins(t, "testdata/twin/sharded/*.sql", own.Addr, "shop")
+// The scripts in testdata/twin use the unsharded keyspace main. Those in testdata/twin/sharded use shop, which has two shards.
+func TestDifferential(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixture(t, flavor)
+			// Database main on the second server is unused and can be the reference. shop needs a dedicated reference server.
+			b.runScripts(t, "testdata/twin/*.sql", b.servers[1].Addr, "main")
+			dedicated := servers.Start(t, flavor)
+			d := connect(t, dedicated.Addr, "")
+			mustExec(t, d, "CREATE DATABASE shop")
+			mustExec(t, d, "CREATE DATABASE main")
+			b.runScripts(t, "testdata/twin/sharded/*.sql", dedicated.Addr, "shop")
 		})
 	}
 }
 
-// twins runs scripts on the server at addr and through the gateway, in a database of one name.
-func (b *bed) twins(t *testing.T, pattern, addr, db string) {
+// runScripts runs the scripts that match pattern in database db, on the server at addr and through the gateway.
+func (b *fixture) runScripts(t *testing.T, pattern, addr, db string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts at %s: %v", pattern, err)
 	}
 	for _, f := range files {
-		t.Run(db+" "+strings.TrimSuffix(filepath.Base(f), ".sql"), func(t *testing.T) { b.twin(t, f, addr, db) })
+		t.Run(db+" "+strings.TrimSuffix(filepath.Base(f), ".sql"), func(t *testing.T) { b.runScript(t, f, addr, db) })
 	}
 }
 
-// side is one of the two that a script runs on.
-type side struct {
+// scriptTarget is where a script runs: the reference server or the gateway.
+type scriptTarget struct {
 	addr, db string
 	conns    map[string]*client.Conn
 }
 
-func (s *side) conn(t *testing.T, name string) *client.Conn {
+func (s *scriptTarget) conn(t *testing.T, name string) *client.Conn {
 	t.Helper()
 	if c := s.conns[name]; c != nil {
 		return c
@@ -85,23 +82,23 @@ func connect(t *testing.T, addr, db string) *client.Conn {
 	return c
 }
 
-// twin runs one script on the plain server at addr and through the gateway.
-func (b *bed) twin(t *testing.T, file, addr, db string) {
+// runScript runs one script on the reference server at addr and through the gateway.
+func (b *fixture) runScript(t *testing.T, file, addr, db string) {
 	f, err := os.Open(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	plain := &side{addr: addr, db: db, conns: map[string]*client.Conn{}}
-	gate := &side{addr: b.addr, db: db, conns: map[string]*client.Conn{}}
+	plain := &scriptTarget{addr: addr, db: db, conns: map[string]*client.Conn{}}
+	gw := &scriptTarget{addr: b.addr, db: db, conns: map[string]*client.Conn{}}
 	name := "a"
 	sc := bufio.NewScanner(f)
 	for n := 1; sc.Scan(); n++ {
 		line := strings.TrimSpace(sc.Text())
 		verb, rest, _ := strings.Cut(line, " ")
-		loose, bag := false, false
+		loose, unordered := false, false
 		if verb == "@mysql" || verb == "@mariadb" {
-			if verb[1:] != b.family {
+			if verb[1:] != b.flavor {
 				continue
 			}
 			line = rest
@@ -112,7 +109,7 @@ func (b *bed) twin(t *testing.T, file, addr, db string) {
 			verb, rest, _ = strings.Cut(line, " ")
 		}
 		if verb == "@bag" {
-			bag, line = true, rest
+			unordered, line = true, rest
 			verb, rest, _ = strings.Cut(line, " ")
 		}
 		switch {
@@ -122,21 +119,21 @@ func (b *bed) twin(t *testing.T, file, addr, db string) {
 			name = rest
 			continue
 		}
-		want := answer(plain.conn(t, name), line)
-		got := answer(gate.conn(t, name), line)
+		want := runLine(plain.conn(t, name), line)
+		got := runLine(gw.conn(t, name), line)
 		if loose {
-			want, got = fate(want), fate(got)
+			want, got = outcome(want), outcome(got)
 		}
-		if db == "shop" { // each shard warns for itself
-			want, got = warned.ReplaceAllString(want, "warnings some"), warned.ReplaceAllString(got, "warnings some")
+		if db == "shop" { // each shard generates its own warnings
+			want, got = warningCountRE.ReplaceAllString(want, "warnings some"), warningCountRE.ReplaceAllString(got, "warnings some")
 		}
-		if bag {
-			want, got = sorted(want), sorted(got)
+		if unordered {
+			want, got = sortLines(want), sortLines(got)
 		}
 		if got != want {
-			t.Errorf("%s:%d: %s\n--- a server's answer:\n%s--- the gateway's:\n%s", file, n, line, want, got)
+			t.Errorf("%s:%d: %s\n--- server response:\n%s--- gateway response:\n%s", file, n, line, want, got)
 		}
-		for _, s := range []*side{plain, gate} {
+		for _, s := range []*scriptTarget{plain, gw} {
 			if s.conns[name].Broken() {
 				delete(s.conns, name)
 			}
@@ -147,35 +144,35 @@ func (b *bed) twin(t *testing.T, file, addr, db string) {
 	}
 }
 
-var warned = regexp.MustCompile(`warnings [1-9][0-9]*`)
+var warningCountRE = regexp.MustCompile(`warnings [1-9][0-9]*`)
 
-// sorted puts the lines of an answer in order.
-func sorted(answer string) string {
+// sortLines sorts the lines of a response.
+func sortLines(answer string) string {
 	lines := strings.SplitAfter(answer, "\n")
 	slices.Sort(lines)
 	return strings.Join(lines, "")
 }
 
-func fate(answer string) string {
+func outcome(answer string) string {
 	if strings.HasPrefix(answer, "error") {
 		return "error\n"
 	}
 	return "ok\n"
 }
 
-// compared are the status flags that clients act upon.
-const compared = wire.StatusInTrans | wire.StatusAutocommit | wire.StatusNoBackslashEscapes
+// comparedStatusFlags are the status flags that clients depend on.
+const comparedStatusFlags = wire.StatusInTrans | wire.StatusAutocommit | wire.StatusNoBackslashEscapes
 
-// answer sends one line of a script and returns everything that came back.
-func answer(c *client.Conn, line string) string {
+// runLine sends one script line and returns the full response as text.
+func runLine(c *client.Conn, line string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	verb, rest, _ := strings.Cut(line, " ")
 	plain := func(err error) string {
 		if err != nil {
-			return failed(err)
+			return formatError(err)
 		}
-		return fmt.Sprintf("ok status %x\n", c.Status()&compared)
+		return fmt.Sprintf("ok status %x\n", c.Status()&comparedStatusFlags)
 	}
 	switch verb {
 	case "@reset":
@@ -198,26 +195,26 @@ func answer(c *client.Conn, line string) string {
 	case "@exec":
 		st, err := c.Prepare(ctx, rest)
 		if err != nil {
-			return failed(err)
+			return formatError(err)
 		}
 		rows, err := st.Execute(ctx)
 		if err != nil {
-			return failed(err)
+			return formatError(err)
 		}
-		out := results(rows)
+		out := formatResults(rows)
 		if err := st.Close(ctx); err != nil {
-			return out + failed(err)
+			return out + formatError(err)
 		}
 		return out
 	}
 	rows, err := c.Query(ctx, line)
 	if err != nil {
-		return failed(err)
+		return formatError(err)
 	}
-	return results(rows)
+	return formatResults(rows)
 }
 
-func failed(err error) string {
+func formatError(err error) string {
 	var my *wire.MySQLError
 	if errors.As(err, &my) {
 		return fmt.Sprintf("error %d %s\n", my.Errno, my.State)
@@ -225,7 +222,7 @@ func failed(err error) string {
 	return "error: connection lost\n"
 }
 
-func results(rows *client.Rows) string {
+func formatResults(rows *client.Rows) string {
 	var b strings.Builder
 	for {
 		cols := rows.Columns()
@@ -254,14 +251,14 @@ func results(rows *client.Rows) string {
 			n++
 		}
 		if err := rows.Err(); err != nil {
-			b.WriteString(failed(err))
+			b.WriteString(formatError(err))
 			break
 		}
 		ok := rows.OK()
-		fmt.Fprintf(&b, "ok rows %d affected %d id %d warnings %d status %x info %q\n", n, ok.Affected, ok.InsertID, ok.Warnings, ok.Status&(compared|wire.StatusMoreResults), ok.Info)
+		fmt.Fprintf(&b, "ok rows %d affected %d id %d warnings %d status %x info %q\n", n, ok.Affected, ok.InsertID, ok.Warnings, ok.Status&(comparedStatusFlags|wire.StatusMoreResults), ok.Info)
 		if !rows.NextResult() {
 			if err := rows.Err(); err != nil {
-				b.WriteString(failed(err))
+				b.WriteString(formatError(err))
 			}
 			break
 		}

@@ -12,47 +12,46 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Row is a row as it is written. The zero value is none.
+// Row is a row encoded for writing to a target. The zero value means no row.
 type Row struct {
-	// text is what stands in VALUES, with the parentheses, or a line of a file; key the literals of the key's columns within it, home those of the columns that tell whose it is, and unique
-	// those of uniques.columns.
-	text              string
-	key, home, unique Place
-	// edit is how it came of the row that stood in its place, if that is one.
+	// text is a parenthesized VALUES tuple or a line of LOAD DATA input. key, shardKey and unique hold the literals of the key columns, the sharding columns and uniqueKeys.columns.
+	text                  string
+	key, shardKey, unique Key
+	// edit lists the changed columns if the row results from an update that can be written as an edit.
 	edit edit
 }
 
-// ErrUnlike says that a replication stream does not have a table's rows as they are to be written.
-var ErrUnlike = errors.New("the replication stream does not have the table's rows")
+// ErrRowMismatch indicates that the row events in the binlog do not match the table definition.
+var ErrRowMismatch = errors.New("binlog row does not match the table definition")
 
-// None says that there is no row.
-func (r Row) None() bool { return r.text == "" }
+// IsZero reports whether r represents no row.
+func (r Row) IsZero() bool { return r.text == "" }
 
-// Place returns the row's place in the order of its table.
-func (r Row) Place() Place { return r.key }
+// Key returns the key value of the row.
+func (r Row) Key() Key { return r.key }
 
-// Text is what is in the row, in the form in which it is written.
+// Text returns the encoded values of the row.
 func (r Row) Text() string { return r.text }
 
-// Size is how many bytes of values the row keeps in memory.
+// Size returns the memory used by the row's values, in bytes.
 func (r Row) Size() int {
 	n := 0
 	for _, literal := range r.unique {
 		n += len(literal)
 	}
-	return max(n, len(r.text)) // they lie within the text, if there is one
+	return max(n, len(r.text)) // the literals are substrings of text, if it is set
 }
 
-// Written are the places of the columns that are written: all but the generated ones.
-func (t *Table) Written() []int { return t.written }
+// WritableColumns returns the indexes of all columns that are not generated.
+func (t *Table) WritableColumns() []int { return t.writable }
 
-// row builds a row: literal appends that of a column, by its place in the table. edited are the columns of its edit.
-func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
+// buildRow encodes a row. literal appends the literal for the column at a given index in the table. edited is the column bitmap of the row's edit.
+func (t *Table) buildRow(buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
 	var spans [8][2]int
-	kept := t.atHand()
-	bounds := append(spans[:0], make([][2]int, kept)...)
+	tracked := t.trackedCount()
+	bounds := append(spans[:0], make([][2]int, tracked)...)
 	buf = append(buf[:0], '(')
-	for n, at := range t.written {
+	for n, at := range t.writable {
 		if n > 0 {
 			buf = append(buf, ", "...)
 		}
@@ -64,57 +63,57 @@ func (t *Table) row(buf []byte, edited uint64, literal func(dst []byte, n, at in
 		if edited&(1<<at) != 0 {
 			bounds = append(bounds, [2]int{begin, len(buf)})
 		}
-		for k := range kept {
-			if t.columnAtHand(k) == at {
+		for k := range tracked {
+			if t.trackedColumn(k) == at {
 				bounds[k] = [2]int{begin, len(buf)}
 			}
 		}
 	}
 	buf = append(buf, ')')
-	text, places := string(buf), make(Place, len(bounds))
+	text, literals := string(buf), make(Key, len(bounds))
 	for k, b := range bounds {
-		places[k] = text[b[0]:b[1]]
+		literals[k] = text[b[0]:b[1]]
 	}
-	out := t.rowWith(text, places[:kept])
-	out.edit = edit{edited, places[kept:]}
+	out := t.newRow(text, literals[:tracked])
+	out.edit = edit{edited, literals[tracked:]}
 	return out, buf, nil
 }
 
-// atHand is how many literals a row keeps at hand, and columnAtHand the place of the column of the kth.
-func (t *Table) atHand() int { return len(t.key) + len(t.home) + len(t.others.columns) }
+// trackedCount returns how many literals a Row tracks individually. trackedColumn returns the column index of the kth one.
+func (t *Table) trackedCount() int { return len(t.key) + len(t.shardKey) + len(t.secondary.columns) }
 
-func (t *Table) columnAtHand(k int) int {
+func (t *Table) trackedColumn(k int) int {
 	if k < len(t.key) {
 		return t.key[k]
 	}
-	if k -= len(t.key); k < len(t.home) {
-		return t.home[k]
+	if k -= len(t.key); k < len(t.shardKey) {
+		return t.shardKey[k]
 	}
-	return t.others.columns[k-len(t.home)]
+	return t.secondary.columns[k-len(t.shardKey)]
 }
 
-// rowWith is a row with those literals.
-func (t *Table) rowWith(text string, literals Place) Row {
-	key, home := len(t.key), len(t.key)+len(t.home)
-	return Row{text: text, key: literals[:key:key], home: literals[key:home:home], unique: literals[home:len(literals):len(literals)]}
+// newRow creates a row from its text and its tracked literals.
+func (t *Table) newRow(text string, literals Key) Row {
+	key, shardKey := len(t.key), len(t.key)+len(t.shardKey)
+	return Row{text: text, key: literals[:key:key], shardKey: literals[key:shardKey:shardKey], unique: literals[shardKey:len(literals):len(literals)]}
 }
 
-// RowOf returns a row of a replication stream as it is written. The stream must say all about its columns, see event.Table.Defined, which must be those of the table.
-func (t *Table) RowOf(r *event.Row) (Row, error) {
-	out, _, err := t.rowOf(make([]byte, 0, rowBytes), r, 0)
+// RowFromEvent encodes a row of a binlog event. The event must have full column metadata (see event.Table.Defined), and its columns must match the table.
+func (t *Table) RowFromEvent(r *event.Row) (Row, error) {
+	out, _, err := t.rowFromEvent(make([]byte, 0, rowBufferSize), r, 0)
 	return out, err
 }
 
-func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, error) {
+func (t *Table) rowFromEvent(buf []byte, r *event.Row, edited uint64) (Row, []byte, error) {
 	if r == nil {
 		return Row{}, buf, nil
 	}
-	if !t.fits(r.Table()) {
-		return Row{}, buf, t.unlike(r)
+	if !t.matchesColumnCount(r.Table()) {
+		return Row{}, buf, t.columnCountError(r)
 	}
-	return t.row(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
+	return t.buildRow(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
 		if !r.Has(at) {
-			return dst, fmt.Errorf("%w: it lacks column %s of %s: binlog_row_image must be FULL", ErrUnlike, t.Columns[at].Name, t)
+			return dst, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL", ErrRowMismatch, t.Columns[at].Name, t)
 		}
 		dst, err := r.AppendLiteral(dst, at)
 		if err != nil {
@@ -124,263 +123,257 @@ func (t *Table) rowOf(buf []byte, r *event.Row, edited uint64) (Row, []byte, err
 	})
 }
 
-// placeOfRow returns of a row of a replication stream only what says which it was, whose, and whom it kept out: all that Batch.Change needs of one that is gone.
-func (t *Table) placeOfRow(r *event.Row) (Row, error) {
+// keysFromEvent extracts only the key, the sharding key and the unique key values from a binlog row. Batch.AddChange needs no more of a before image.
+func (t *Table) keysFromEvent(r *event.Row) (Row, error) {
 	if r == nil {
 		return Row{}, nil
 	}
-	if !t.fits(r.Table()) {
-		return Row{}, t.unlike(r)
+	if !t.matchesColumnCount(r.Table()) {
+		return Row{}, t.columnCountError(r)
 	}
-	places := make(Place, t.atHand())
-	buf := make([]byte, 0, placeBytes)
-	for k := range places {
-		at := t.columnAtHand(k)
-		if !r.Has(at) && k >= len(t.key)+len(t.home) { // a session may log no more than the key of what it deletes, which is enough
-			return t.rowWith("()", places[:len(t.key)+len(t.home)]), nil
+	literals := make(Key, t.trackedCount())
+	buf := make([]byte, 0, keyBufferSize)
+	for k := range literals {
+		at := t.trackedColumn(k)
+		if !r.Has(at) && k >= len(t.key)+len(t.shardKey) { // a minimal before image has only the key, which is enough
+			return t.newRow("()", literals[:len(t.key)+len(t.shardKey)]), nil
 		}
 		if !r.Has(at) {
-			return Row{}, fmt.Errorf("%w: it lacks column %s of %s: binlog_row_image must be FULL", ErrUnlike, t.Columns[at].Name, t)
+			return Row{}, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL", ErrRowMismatch, t.Columns[at].Name, t)
 		}
 		var err error
 		if buf, err = r.AppendLiteral(buf[:0], at); err != nil {
 			return Row{}, fmt.Errorf("column %s of %s: %w", t.Columns[at].Name, t, err)
 		}
-		places[k] = string(buf)
+		literals[k] = string(buf)
 	}
-	return t.rowWith("()", places), nil
+	return t.newRow("()", literals), nil
 }
 
-func (t *Table) unlike(r *event.Row) error {
-	return fmt.Errorf("%w: table %s has %d columns, and the stream has %d: it was altered", ErrUnlike, t, len(t.Columns), r.Len())
+func (t *Table) columnCountError(r *event.Row) error {
+	return fmt.Errorf("%w: table %s has %d columns but the row event has %d: the table was altered", ErrRowMismatch, t, len(t.Columns), r.Len())
 }
 
-// placeBytes is room for a usual key.
-const placeBytes = 64
+// keyBufferSize is the initial buffer size for a key.
+const keyBufferSize = 64
 
-// rowBytes is room for a usual row.
-const rowBytes = 512
+// rowBufferSize is the initial buffer size for a row.
+const rowBufferSize = 512
 
-// Batch is what many changes of a table's rows come to, in the end. Of each row only the last state counts, so that a batch may be written in any order, by statements for
-// many rows, and again if nobody knows whether it was written.
+// Batch holds the net effect of many changes to one table. It keeps only the final state of each row. A batch can therefore be written in any order, with multi-row statements, and again if the outcome of a write is unknown.
 //
-// The table must be Walkable. What is written to must have been equal to the source before the changes, or a part of it; then no unique key stands in the way.
+// The table must have a key (see Table.HasKey). Before the changes, the target must equal the source or a subset of it. Under that condition no unique key conflicts occur.
 type Batch struct {
-	// Mingled says that the target may have rows of other sources between those that are filled in.
-	Mingled bool
+	// Interleaved is true if the target may hold rows from other sources between the copied rows.
+	Interleaved bool
 
 	table *Table
-	rows  map[string]*state
-	// order has the rows, as they came until they are written.
-	order  []*state
-	filled []string
+	rows  map[string]*rowState
+	// order holds the rows in arrival order, until Statements sorts them.
+	order  []*rowState
+	copied []string
 }
 
-// state is what is known of a row.
-type state struct {
-	place Place
-	now   Row
-	// stood says that a row was there before, which must go if there is none now, and home and unique are what that had.
-	stood        bool
-	home, unique Place
-	// fresh says that the first change made the row.
-	fresh bool
+// rowState is the net change to one row.
+type rowState struct {
+	key    Key
+	latest Row
+	// existed is true if an earlier version of the row existed. That version must be deleted if latest is zero. shardKey and unique hold its values.
+	existed          bool
+	shardKey, unique Key
+	// inserted is true if the first change in the batch inserted the row.
+	inserted bool
 }
 
-// NewBatch makes an empty batch.
+// NewBatch creates an empty batch.
 func (t *Table) NewBatch() *Batch { return &Batch{table: t} }
 
-func (b *Batch) state(at Place) *state {
+func (b *Batch) stateFor(at Key) *rowState {
 	key := at.id()
 	s, ok := b.rows[key]
 	if !ok {
 		if b.rows == nil {
-			b.rows = map[string]*state{}
+			b.rows = map[string]*rowState{}
 		}
-		s = &state{place: at}
+		s = &rowState{key: at}
 		b.rows[key] = s
 		b.order = append(b.order, s)
 	}
 	return s
 }
 
-// Change adds a change: before is none for a row that is new, after for one that is gone.
-func (b *Batch) Change(before, after Row) {
+// AddChange adds a row change. before is zero for an insert, and after is zero for a delete.
+func (b *Batch) AddChange(before, after Row) {
 	if after.edit.columns != 0 {
-		s := b.state(after.key)
-		if s.stood || s.fresh { // the target lacks more than this edit
-			after = after.Whole()
+		s := b.stateFor(after.key)
+		if s.existed || s.inserted { // the target also lacks earlier changes to the row
+			after = after.WithoutEdit()
 		}
-		if !s.stood {
+		if !s.existed {
 			s.unique = before.unique
 		}
-		s.stood, s.now = true, after
+		s.existed, s.latest = true, after
 		return
 	}
-	if !before.None() {
-		s := b.state(before.key)
-		if !s.stood {
-			s.stood, s.home, s.unique = true, before.home, before.unique
+	if !before.IsZero() {
+		s := b.stateFor(before.key)
+		if !s.existed {
+			s.existed, s.shardKey, s.unique = true, before.shardKey, before.unique
 		}
-		s.now = Row{}
+		s.latest = Row{}
 	}
-	if !after.None() {
-		s := b.state(after.key)
-		s.fresh = s.fresh || !s.stood
-		s.now = after
+	if !after.IsZero() {
+		s := b.stateFor(after.key)
+		s.inserted = s.inserted || !s.existed
+		s.latest = after
 	}
 }
 
-// Fill adds a row that was read from the source, at a time within that of the changes: where one of them has touched the row, it says how the row is now, and what was
-// read does not count.
-func (b *Batch) Fill(r Row) {
+// AddCopied adds a row that was read from the source during the period that the batch's changes cover. If a change touched the same row, the change wins and r is discarded.
+func (b *Batch) AddCopied(r Row) {
 	if len(b.rows) > 0 {
 		if _, touched := b.rows[r.key.id()]; touched {
 			return
 		}
 	}
-	b.filled = append(b.filled, r.text)
+	b.copied = append(b.copied, r.text)
 }
 
-// Share takes the rows that were filled in away, and gives them to n batches, about as many to each.
-func (b *Batch) Share(n int) []*Batch {
+// SplitCopied removes the copied rows from b and divides them evenly among up to n new batches.
+func (b *Batch) SplitCopied(n int) []*Batch {
 	out := make([]*Batch, 0, n)
-	for rows := range slices.Chunk(b.filled, (len(b.filled)+n-1)/n+1) {
-		out = append(out, &Batch{Mingled: b.Mingled, table: b.table, filled: rows})
+	for rows := range slices.Chunk(b.copied, (len(b.copied)+n-1)/n+1) {
+		out = append(out, &Batch{Interleaved: b.Interleaved, table: b.table, copied: rows})
 	}
-	b.filled = nil
+	b.copied = nil
 	return out
 }
 
-// Filled is how many rows were filled in.
-func (b *Batch) Filled() int { return len(b.filled) }
+// CopiedRows returns the number of copied rows in the batch.
+func (b *Batch) CopiedRows() int { return len(b.copied) }
 
-// staggered are the rows that were filled in, in the order in which they are written: if they are Mingled, each second one first. InnoDB splits a full page right behind a row that is the
-// neighbour of the one before, expecting more to follow, and else in the middle. Between another source's rows the first leaves pages nearly empty for good: of two sources, 2.4 times as many
-// pages as they have, against 1.5 this way. Where nobody's rows are between them it costs a few percent.
-func (b *Batch) staggered() []string {
-	if !b.Mingled {
-		return b.filled
+// copiedInWriteOrder returns the copied rows in the order in which to write them. If the batch is Interleaved, every second row comes first.
+//
+// For sequential inserts InnoDB splits a full page right after the new row, and otherwise in the middle. Between the rows of another source, sequential splits leave pages almost empty permanently. A merge of two sources then needs 2.4 times their page count, compared with 1.5 times in this order. The order costs a few percent if there are no rows in between.
+func (b *Batch) copiedInWriteOrder() []string {
+	if !b.Interleaved {
+		return b.copied
 	}
-	out := make([]string, 0, len(b.filled))
+	out := make([]string, 0, len(b.copied))
 	for first := range 2 {
-		for i := first; i < len(b.filled); i += 2 {
-			out = append(out, b.filled[i])
+		for i := first; i < len(b.copied); i += 2 {
+			out = append(out, b.copied[i])
 		}
 	}
 	return out
 }
 
-// Statements are what the batch comes to: rows that are gone are deleted first, and then those that are there now are written, which takes the place of what stood in the way of
-// their unique keys: rows that have changed too. Each is at most about so many bytes long.
+// Statements returns the SQL that applies the batch. Deletes come first. The remaining rows are then written and replace any row that conflicts on a unique key, since such a row has also changed. Each statement is limited to about maxBytes.
 //
-// In a Shared table a change concerns a row only as long as it is still the source's, and takes no other row's place. With the statements for it come their claims: if fewer rows
-// are written than those have, others stood in the way. UPDATEs and upserts have claims too.
-func (b *Batch) Statements(most int) iter.Seq2[string, *Claim] {
-	var gone []string
-	var now []*Row
-	var changed, fresh []Row
+// In a MultiSource table, a change applies only while the target row still belongs to this source, and it never replaces another row. Those statements come with a ConditionalWrite: if they affect fewer rows than it lists, there was a conflict. UPDATEs and upserts also come with one.
+func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
+	var deleted []string
+	var live []*Row
+	var changed, inserted []Row
 	names := b.table.quotedKey()
-	shared := b.table.home != nil
-	listed := !shared && b.table.counted()
-	// Neighbours are written together, which spares the server most of its way to them. For numbers it is their order.
-	slices.SortFunc(b.order, func(a, b *state) int {
-		return cmp.Or(cmp.Compare(len(a.place[0]), len(b.place[0])), slices.Compare(a.place, b.place))
+	multiSource := b.table.shardKey != nil
+	useInList := !multiSource && b.table.hasIntegerKey()
+	// Write adjacent rows together to save index traversals. For numeric keys this is numeric order.
+	slices.SortFunc(b.order, func(a, b *rowState) int {
+		return cmp.Or(cmp.Compare(len(a.key[0]), len(b.key[0])), slices.Compare(a.key, b.key))
 	})
 	for _, s := range b.order {
 		switch {
-		case !s.stood || !s.now.None() && (!shared || s.fresh):
-		case listed:
-			gone = append(gone, s.place[0])
+		case !s.existed || !s.latest.IsZero() && (!multiSource || s.inserted):
+		case useInList:
+			deleted = append(deleted, s.key[0])
 		default:
-			gone = append(gone, b.table.is(names, s.place, s.home[:min(len(s.home), len(b.table.home))]))
+			deleted = append(deleted, b.table.rowCondition(names, s.key, s.shardKey[:min(len(s.shardKey), len(b.table.shardKey))]))
 		}
 		switch {
-		case s.now.None():
-		case shared && s.fresh:
-			fresh = append(fresh, s.now)
-		case shared:
-			changed = append(changed, s.now)
+		case s.latest.IsZero():
+		case multiSource && s.inserted:
+			inserted = append(inserted, s.latest)
+		case multiSource:
+			changed = append(changed, s.latest)
 		default:
-			now = append(now, &s.now)
+			live = append(live, &s.latest)
 		}
 	}
-	now, edited := edits(now)
+	live, edited := groupEdits(live)
 	var upserted []*Row
-	if len(b.table.others.keys) > 0 {
-		now, upserted = nil, now
+	if len(b.table.secondary.keys) > 0 {
+		live, upserted = nil, live
 	}
-	there := texts(now)
-	if !b.table.filed { // see File
-		there = append(there, b.staggered()...)
+	replaced := rowTexts(live)
+	if !b.table.useLoadData { // see LoadData
+		replaced = append(replaced, b.copiedInWriteOrder()...)
 	}
-	return func(yield func(string, *Claim) bool) {
+	return func(yield func(string, *ConditionalWrite) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = b.table.deletes(gone, listed, most, plain) && b.table.upserts(upserted, most, yield) && pack(b.table.Into("REPLACE"), there, ", ", most, plain) &&
-			b.table.updates(edited, most, yield) && b.table.claims(fresh, true, most, yield) && b.table.claims(changed, false, most, yield)
+		_ = b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) && packStatements(b.table.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) &&
+			b.table.updates(edited, maxBytes, yield) && b.table.conditionalInserts(inserted, true, maxBytes, yield) && b.table.conditionalInserts(changed, false, maxBytes, yield)
 	}
 }
 
-// mostConditions is how many rows a DELETE names by a condition each. Servers try one after the other on each row that they find: a row takes 30 µs among 200, and 200 µs among 2,400. Fewer
-// gain little, and cost round trips.
-const mostConditions = 200
+// maxDeleteConditions limits the OR-ed row conditions in one DELETE. The server evaluates them in sequence for every row it finds: a row costs 30 µs with 200 conditions and 200 µs with 2,400. A lower limit gains little and adds round trips.
+const maxDeleteConditions = 200
 
-// deletes removes rows by their conditions, or if they are listed by the numbers that are their keys, which servers make less work of.
-func (t *Table) deletes(gone []string, listed bool, most int, yield func(sql string, from, to int) bool) bool {
-	begin, between, end, n := "DELETE FROM "+t.String()+" WHERE ", " OR ", "", mostConditions
-	if listed {
-		begin, between, end, n = begin+t.quotedKey()[0]+" IN (", ", ", ")", mostListed
+// deletes yields DELETE statements. deleted holds one condition per row or, if useInList is true, integer keys for an IN list, which is cheaper for the server.
+func (t *Table) deletes(deleted []string, useInList bool, maxBytes int, yield func(sql string, from, to int) bool) bool {
+	begin, separator, end, n := "DELETE FROM "+t.String()+" WHERE ", " OR ", "", maxDeleteConditions
+	if useInList {
+		begin, separator, end, n = begin+t.quotedKey()[0]+" IN (", ", ", ")", maxInListSize
 	}
-	for some := range slices.Chunk(gone, n) {
-		if !pack(begin, some, between, most, func(sql string, from, to int) bool { return yield(sql+end, from, to) }) {
+	for chunk := range slices.Chunk(deleted, n) {
+		if !packStatements(begin, chunk, separator, maxBytes, func(sql string, from, to int) bool { return yield(sql+end, from, to) }) {
 			return false
 		}
 	}
 	return true
 }
 
-// is is the condition for a row by its key, whose columns have these names, and by what tells whose it is. Of all forms it is the one with which both families look up many rows in the
-// index. Texts that are equal only for the collation are two keys, as they are for vindexes.
-func (t *Table) is(names []string, place, home Place) string {
+// rowCondition returns the condition that matches a row by its key and sharding key. names are the quoted key columns. This is the form for which both MySQL and MariaDB use the index when many rows are listed. Strings that are equal only under their collation count as different keys, as they do for vindexes.
+func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 	var b strings.Builder
 	exactly := func(c *Column, name, literal string) {
-		if c.class() == text {
+		if c.class() == classText {
 			name, literal = "CAST("+name+" AS BINARY)", "CAST("+literal+" AS BINARY)"
 		}
-		b.WriteString(" AND " + name + " <=> " + c.equal(literal))
+		b.WriteString(" AND " + name + " <=> " + c.equalityOperand(literal))
 	}
 	for i, name := range names {
 		if i > 0 {
 			b.WriteString(" AND ")
 		}
 		c := &t.Columns[t.key[i]]
-		b.WriteString(name + " = " + c.equal(place[i]))
-		if c.class() == text {
-			exactly(c, name, place[i])
+		b.WriteString(name + " = " + c.equalityOperand(key[i]))
+		if c.class() == classText {
+			exactly(c, name, key[i])
 		}
 	}
-	for i, own := range home {
-		c := &t.Columns[t.home[i]]
-		exactly(c, value.Ident(c.Name), own)
+	for i, literal := range shardKey {
+		c := &t.Columns[t.shardKey[i]]
+		exactly(c, value.Ident(c.Name), literal)
 	}
 	return b.String()
 }
 
-// Into is the beginning of a statement that writes rows, up to the first of them; verb is INSERT or REPLACE.
-func (t *Table) Into(verb string) string {
+// InsertPrefix returns the start of a statement, up to and including VALUES. verb is INSERT or REPLACE.
+func (t *Table) InsertPrefix(verb string) string {
 	var names []string
-	for _, at := range t.Written() {
+	for _, at := range t.WritableColumns() {
 		names = append(names, value.Ident(t.Columns[at].Name))
 	}
 	return verb + " INTO " + t.String() + " (" + strings.Join(names, ", ") + ") VALUES "
 }
 
-// pack makes statements of lists of rows that are about as long as they may be, until nobody wants more. from and to are the rows of each.
-func pack(begin string, rows []string, between string, most int, yield func(sql string, from, to int) bool) bool {
+// packStatements joins rows into statements of about maxBytes until yield returns false. Each statement contains rows[from:to].
+func packStatements(begin string, rows []string, separator string, maxBytes int, yield func(sql string, from, to int) bool) bool {
 	for from := 0; from < len(rows); {
 		to, size := from+1, len(begin)+len(rows[from])
-		for to < len(rows) && size+len(between)+len(rows[to]) <= most {
-			size += len(between) + len(rows[to])
+		for to < len(rows) && size+len(separator)+len(rows[to]) <= maxBytes {
+			size += len(separator) + len(rows[to])
 			to++
 		}
 		var b strings.Builder
@@ -388,7 +381,7 @@ func pack(begin string, rows []string, between string, most int, yield func(sql 
 		b.WriteString(begin)
 		for i, r := range rows[from:to] {
 			if i > 0 {
-				b.WriteString(between)
+				b.WriteString(separator)
 			}
 			b.WriteString(r)
 		}

@@ -9,9 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestShared: what a source says of a row counts only as long as the row is still its own.
-func TestShared(t *testing.T) {
-	made, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int", Nullable: true}, {Name: "n", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
+// TestMultiSourceStatements checks that a change from a source applies only while the row still belongs to that source.
+func TestMultiSourceStatements(t *testing.T) {
+	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int", Nullable: true}, {Name: "n", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,21 +22,21 @@ func TestShared(t *testing.T) {
 				out[i] = []byte(v)
 			}
 		}
-		return made.Shared([]string{"OWNER"}).RowOfText(out)
+		return tbl.MultiSource([]string{"OWNER"}).RowFromText(out)
 	}
 	none := move.Row{}
 	statements := func(t *move.Table) []string {
 		b := t.NewBatch()
-		b.Change(row("1", "7", "1"), row("1", "7", "2"))
-		b.Change(row("2", "7", "1"), none)
-		b.Change(none, row("3", "7", "1"))
-		b.Change(none, row("4", "7", "1"))
-		b.Change(row("4", "7", "1"), row("4", "7", "2"))
-		b.Change(none, row("5", "7", "1"))
-		b.Change(row("5", "7", "1"), none)
-		b.Change(row("6", "", "1"), none)
-		b.Fill(row("1", "7", "0"))
-		b.Fill(row("8", "7", "1"))
+		b.AddChange(row("1", "7", "1"), row("1", "7", "2"))
+		b.AddChange(row("2", "7", "1"), none)
+		b.AddChange(none, row("3", "7", "1"))
+		b.AddChange(none, row("4", "7", "1"))
+		b.AddChange(row("4", "7", "1"), row("4", "7", "2"))
+		b.AddChange(none, row("5", "7", "1"))
+		b.AddChange(row("5", "7", "1"), none)
+		b.AddChange(row("6", "", "1"), none)
+		b.AddCopied(row("1", "7", "0"))
+		b.AddCopied(row("8", "7", "1"))
 		var out []string
 		for sql := range b.Statements(1000) {
 			out = append(out, sql)
@@ -48,17 +48,17 @@ func TestShared(t *testing.T) {
 		table *move.Table
 		want  []string
 	}{
-		"one source": {made, []string{
+		"one source": {tbl, []string{
 			"DELETE FROM `shop`.`item` WHERE `id` IN (2, 5, 6)",
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
-		"several": {made.Shared([]string{"OWNER"}), []string{
+		"several sources": {tbl.MultiSource([]string{"OWNER"}), []string{
 			"DELETE FROM `shop`.`item` WHERE `id` = 1 AND `owner` <=> 7 OR `id` = 2 AND `owner` <=> 7 OR `id` = 5 AND `owner` <=> 7 OR `id` = 6 AND `owner` <=> NULL",
 			"REPLACE" + into + "(8, 7, 1)",
 			"INSERT IGNORE" + into + "(3, 7, 1), (4, 7, 2)",
 			"INSERT IGNORE" + into + "(1, 7, 2)",
 		}},
-		"several, which place by the key": {made.Shared([]string{"id"}), []string{
+		"several sources, sharded by the key": {tbl.MultiSource([]string{"id"}), []string{
 			"DELETE FROM `shop`.`item` WHERE `id` IN (2, 5, 6)",
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
@@ -69,28 +69,28 @@ func TestShared(t *testing.T) {
 	}
 }
 
-// TestFewConditions: however many bytes a statement may have, none has so many conditions that a server's time grows with their square, and no row is left out for that.
-func TestFewConditions(t *testing.T) {
+// TestConditionsPerStatementLimit checks that the number of conditions is bounded regardless of the size limit, because their cost is quadratic. It also checks that no row is omitted.
+func TestConditionsPerStatementLimit(t *testing.T) {
 	const n = 1234
-	made, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	made = made.Shared([]string{"owner"})
-	b := made.NewBatch()
+	tbl = tbl.MultiSource([]string{"owner"})
+	b := tbl.NewBatch()
 	for i := range n {
-		row := made.RowOfText([][]byte{[]byte(strconv.Itoa(i)), []byte("7")})
-		b.Change(row, row)
+		row := tbl.RowFromText([][]byte{[]byte(strconv.Itoa(i)), []byte("7")})
+		b.AddChange(row, row)
 	}
 	named := map[string]int{}
-	for sql, claim := range b.Statements(1 << 20) {
-		most := 200
-		if claim != nil {
-			sql, most = claim.Standing(), 500
+	for sql, write := range b.Statements(1 << 20) {
+		limit := 200
+		if write != nil {
+			sql, limit = write.SelectWrittenSQL(), 500
 		}
 		_, where, _ := strings.Cut(sql, " WHERE ")
 		conditions := strings.Split(where, " OR ")
-		if len(conditions) > most {
+		if len(conditions) > limit {
 			t.Errorf("%d conditions in %.80s", len(conditions), sql)
 		}
 		for _, c := range conditions {
@@ -98,6 +98,6 @@ func TestFewConditions(t *testing.T) {
 		}
 	}
 	if len(named) != 2*n {
-		t.Errorf("%d rows are deleted or claimed, want %d of each", len(named), n)
+		t.Errorf("%d rows deleted or conditionally inserted, want %d of each", len(named), n)
 	}
 }

@@ -6,98 +6,99 @@ import (
 	"strings"
 )
 
-// Claim are rows that a source has in a Shared table, as far as it is heard of yet, and which are written only where nothing stands in their way. What does may be older or newer: nobody
-// knows before all sources are heard to their end. In other tables they are rows that an UPDATE expects to find, or an upsert to have room for: see Instead.
-type Claim struct {
+// ConditionalWrite lists the rows of a statement that may fail to write some of them.
+//
+// In a MultiSource table, a row is written only if no other row conflicts with it. The conflicting row may be older or newer, which is unknown until all source streams have caught up. In other tables, these are rows that an UPDATE expects to find or that an upsert expects not to conflict. See FallbackSQL.
+type ConditionalWrite struct {
 	table *Table
 	rows  []Row
-	// fresh says that the rows are new to their source.
-	fresh bool
-	// tried stand for rows where these are those of an UPDATE or an upsert.
-	tried []*Row
+	// inserted is true if the rows were newly inserted on their source.
+	inserted bool
+	// attempted is set instead of rows for an UPDATE or an upsert.
+	attempted []*Row
 }
 
-// claims writes rows without touching others. Each statement has no more of them than Standing can ask for at a fair cost: see mostConditions.
-func (t *Table) claims(all []Row, fresh bool, most int, yield func(string, *Claim) bool) bool {
-	for rows := range slices.Chunk(all, mostListed) {
+// conditionalInserts yields INSERT IGNORE statements, which leave existing rows unchanged. It limits the rows per statement to keep SelectWrittenSQL cheap (see maxDeleteConditions).
+func (t *Table) conditionalInserts(all []Row, inserted bool, maxBytes int, yield func(string, *ConditionalWrite) bool) bool {
+	for rows := range slices.Chunk(all, maxInListSize) {
 		texts := make([]string, len(rows))
 		for i, r := range rows {
 			texts[i] = r.text
 		}
-		claim := func(sql string, from, to int) bool {
-			return yield(sql, &Claim{table: t, rows: rows[from:to], fresh: fresh})
+		emit := func(sql string, from, to int) bool {
+			return yield(sql, &ConditionalWrite{table: t, rows: rows[from:to], inserted: inserted})
 		}
-		if !pack(t.Into("INSERT IGNORE"), texts, ", ", most, claim) {
+		if !packStatements(t.InsertPrefix("INSERT IGNORE"), texts, ", ", maxBytes, emit) {
 			return false
 		}
 	}
 	return true
 }
 
-// Rows is how many rows are claimed.
-func (c *Claim) Rows() int { return len(c.rows) + len(c.tried) }
+// Rows returns the number of rows that the statement should affect.
+func (c *ConditionalWrite) Rows() int { return len(c.rows) + len(c.attempted) }
 
-// Standing reads, for Lost, which of the rows are there and the source's.
-func (c *Claim) Standing() string {
-	names, any := c.table.quotedKey(), make([]string, len(c.rows))
+// SelectWrittenSQL returns a query for those rows that exist on the target and belong to this source. Pass its result to Rejected.
+func (c *ConditionalWrite) SelectWrittenSQL() string {
+	names, conditions := c.table.quotedKey(), make([]string, len(c.rows))
 	for i, r := range c.rows {
-		any[i] = c.table.is(names, r.key, r.home)
+		conditions[i] = c.table.rowCondition(names, r.key, r.shardKey)
 	}
-	return "SELECT " + c.table.keySelect() + " FROM " + c.table.String() + " WHERE " + strings.Join(any, " OR ")
+	return "SELECT " + c.table.keySelect() + " FROM " + c.table.String() + " WHERE " + strings.Join(conditions, " OR ")
 }
 
-// Lost returns, by what Standing has read, those of the rows that are not there.
-func (c *Claim) Lost(standing iter.Seq[[][]byte]) *Claim {
-	there := map[string]bool{}
-	for row := range standing {
-		there[c.table.PlaceOf(row).id()] = true
+// Rejected returns the rows that are missing from the result of SelectWrittenSQL.
+func (c *ConditionalWrite) Rejected(written iter.Seq[[][]byte]) *ConditionalWrite {
+	present := map[string]bool{}
+	for row := range written {
+		present[c.table.KeyOf(row).id()] = true
 	}
 	out := *c
-	out.rows = slices.DeleteFunc(slices.Clone(c.rows), func(r Row) bool { return there[r.key.id()] })
+	out.rows = slices.DeleteFunc(slices.Clone(c.rows), func(r Row) bool { return present[r.key.id()] })
 	return &out
 }
 
-// Insist are statements which let rows that are new take the place of those with the same key: mostly they have come from there, and that source is not heard of yet.
-func (c *Claim) Insist(most int) iter.Seq[string] {
+// OverwriteSQL returns statements that let newly inserted rows replace existing rows with the same key. Usually such a row has moved from another source whose delete has not arrived yet.
+func (c *ConditionalWrite) OverwriteSQL(maxBytes int) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		if !c.fresh {
+		if !c.inserted {
 			return
 		}
 		b, texts := c.table.NewBatch(), make([]string, len(c.rows))
-		b.table = b.table.unshared()
+		b.table = b.table.singleSource()
 		for i, r := range c.rows {
-			b.Change(c.table.RowAt(r.key), Row{})
+			b.AddChange(c.table.KeyOnlyRow(r.key), Row{})
 			texts[i] = r.text
 		}
-		for sql := range b.Statements(most) {
+		for sql := range b.Statements(maxBytes) {
 			if !yield(sql) {
 				return
 			}
 		}
-		pack(c.table.Into("INSERT IGNORE"), texts, ", ", most, func(sql string, _, _ int) bool { return yield(sql) })
+		packStatements(c.table.InsertPrefix("INSERT IGNORE"), texts, ", ", maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
 	}
 }
 
-// Doubts are the places of the rows.
-func (c *Claim) Doubts() []Doubt {
-	out := make([]Doubt, len(c.rows))
+// ConflictKeys returns a ConflictKey for each row.
+func (c *ConditionalWrite) ConflictKeys() []ConflictKey {
+	out := make([]ConflictKey, len(c.rows))
 	for i, r := range c.rows {
-		out[i] = Doubt{Table: c.table.Name, At: r.key}
+		out[i] = ConflictKey{Table: c.table.Name, Key: r.key}
 	}
 	return out
 }
 
-// Renew are statements, for one transaction, that remove what stands at some places and write rows there; verb is INSERT, for which two with the same key are an error, or INSERT IGNORE.
-func (t *Table) Renew(verb string, at []Place, rows []Row, most int) iter.Seq[string] {
-	names, gone, texts := t.quotedKey(), make([]string, len(at)), make([]string, len(rows))
-	for i, p := range at {
-		gone[i] = t.is(names, p, nil)
+// RecopySQL returns statements that delete the given keys and then insert rows. Run them in one transaction. verb is INSERT, which fails on a duplicate key, or INSERT IGNORE.
+func (t *Table) RecopySQL(verb string, keys []Key, rows []Row, maxBytes int) iter.Seq[string] {
+	names, conditions, texts := t.quotedKey(), make([]string, len(keys)), make([]string, len(rows))
+	for i, p := range keys {
+		conditions[i] = t.rowCondition(names, p, nil)
 	}
 	for i, r := range rows {
 		texts[i] = r.text
 	}
 	return func(yield func(string) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql) }
-		_ = t.deletes(gone, false, most, plain) && pack(t.Into(verb), texts, ", ", most, plain)
+		_ = t.deletes(conditions, false, maxBytes, plain) && packStatements(t.InsertPrefix(verb), texts, ", ", maxBytes, plain)
 	}
 }

@@ -10,53 +10,52 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Doubt is a place in a table of a target of which several streams have said different things. How it is there must be asked the sources when they take no more
-// writes and all their streams are at the end. Places that were equal at a comparison, and of which there is no doubt since, are then right.
-type Doubt struct {
+// ConflictKey identifies a target row that received conflicting changes from several source streams. The row must be read again from the sources after writes have stopped and all streams have caught up. Rows that matched in a diff and have had no conflict since are then known to be correct.
+type ConflictKey struct {
 	Table string
-	At    Place
-	// id tells the doubts of a stream apart.
+	Key   Key
+	// id identifies the conflict within its stream.
 	id []byte
 }
 
 const (
-	// DoubtTable is the table in which a target keeps the doubts of each stream into it: one for each place, however often it was in doubt.
-	DoubtTable = "_pelorus.doubt"
-	// DoubtDefinition are the columns and keys of DoubtTable. id is the SHA-256 of what is in doubt; old says that the doubt is older than the comparison under way.
-	DoubtDefinition = "stream varbinary(190) NOT NULL, id binary(32) NOT NULL, old tinyint NOT NULL DEFAULT 0, what longblob NOT NULL, PRIMARY KEY (stream, id)"
-	// doubtsAtOnce is how many one statement changes.
-	doubtsAtOnce = 10_000
+	// ConflictTable is the table in which a target stores the conflict keys of each incoming stream. It has one row per key, however often that key conflicted.
+	ConflictTable = "_pelorus.doubt"
+	// ConflictTableDefinition lists the columns and keys of ConflictTable. id is the SHA-256 of the encoded conflict key. old marks conflicts that predate the running diff.
+	ConflictTableDefinition = "stream varbinary(190) NOT NULL, id binary(32) NOT NULL, old tinyint NOT NULL DEFAULT 0, what longblob NOT NULL, PRIMARY KEY (stream, id)"
+	// conflictsPerStatement limits how many conflict keys one statement modifies.
+	conflictsPerStatement = 10_000
 )
 
-// noted is a doubt as it is kept.
-type noted struct {
+// storedConflict is the stored form of a ConflictKey.
+type storedConflict struct {
 	Table string `json:"table"`
-	At    Place  `json:"at"`
+	Key   Key    `json:"at"`
 }
 
-// AddDoubts notes doubts of a stream, in the transaction that has brought them up, by statements of about so many bytes at most.
-func AddDoubts(stream string, doubts []Doubt, most int) (iter.Seq[string], error) {
-	rows := make([]string, len(doubts))
-	for i, d := range doubts {
-		what, err := json.Marshal(noted{d.Table, d.At})
+// AddConflictsSQL returns statements of up to about maxBytes that record conflict keys for a stream. Run them in the transaction that hit the conflicts.
+func AddConflictsSQL(stream string, conflicts []ConflictKey, maxBytes int) (iter.Seq[string], error) {
+	rows := make([]string, len(conflicts))
+	for i, d := range conflicts {
+		encoded, err := json.Marshal(storedConflict{d.Table, d.Key})
 		if err != nil {
-			return nil, fmt.Errorf("write down which row is in doubt: %w", err)
+			return nil, fmt.Errorf("encode conflict key: %w", err)
 		}
-		id := sha256.Sum256(what)
-		rows[i] = "(" + value.String(stream) + ", " + string(value.AppendBinary(nil, id[:])) + ", " + value.String(string(what)) + ")"
+		id := sha256.Sum256(encoded)
+		rows[i] = "(" + value.String(stream) + ", " + string(value.AppendBinary(nil, id[:])) + ", " + value.String(string(encoded)) + ")"
 	}
 	return func(yield func(string) bool) {
-		pack("REPLACE INTO "+DoubtTable+" (stream, id, what) VALUES ", rows, ", ", most, func(sql string, _, _ int) bool { return yield(sql) })
+		packStatements("REPLACE INTO "+ConflictTable+" (stream, id, what) VALUES ", rows, ", ", maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
 	}, nil
 }
 
-// DoubtRange are the doubts of a stream behind one id, up to another and with it; nil is the first, and the last.
-type DoubtRange struct {
+// ConflictRange selects the conflict keys of a stream whose IDs are in (After, Upto]. A nil bound is open.
+type ConflictRange struct {
 	Stream      string
 	After, Upto []byte
 }
 
-func (r DoubtRange) where() string {
+func (r ConflictRange) where() string {
 	out := " WHERE stream = " + value.String(r.Stream)
 	if r.After != nil {
 		out += " AND id > " + string(value.AppendBinary(nil, r.After))
@@ -67,59 +66,61 @@ func (r DoubtRange) where() string {
 	return out
 }
 
-// End reads the id of the last of the next doubts that one statement should change; no row if there are fewer.
-func (r DoubtRange) End() string {
-	return "SELECT id FROM " + DoubtTable + r.where() + " ORDER BY id LIMIT 1 OFFSET " + strconv.Itoa(doubtsAtOnce-1)
+// NextBoundSQL returns a query for the last ID of the next conflictsPerStatement keys. It finds no row if fewer remain.
+func (r ConflictRange) NextBoundSQL() string {
+	return "SELECT id FROM " + ConflictTable + r.where() + " ORDER BY id LIMIT 1 OFFSET " + strconv.Itoa(conflictsPerStatement-1)
 }
 
-// Mark marks doubts as old, and Forget forgets the old ones.
-func (r DoubtRange) Mark() string {
-	return "UPDATE " + DoubtTable + " SET old = 1" + r.where() + " AND old = 0"
+// MarkOldSQL returns a statement that marks the conflict keys in the range as old.
+func (r ConflictRange) MarkOldSQL() string {
+	return "UPDATE " + ConflictTable + " SET old = 1" + r.where() + " AND old = 0"
 }
 
-// Forget is described with Mark.
-func (r DoubtRange) Forget() string { return "DELETE FROM " + DoubtTable + r.where() + " AND old = 1" }
-
-// DropDoubts removes some doubts of a stream that is to go, until it finds none.
-func DropDoubts(stream string) string {
-	return "DELETE FROM " + DoubtTable + " WHERE stream = " + value.String(stream) + " LIMIT " + strconv.Itoa(doubtsAtOnce)
+// DeleteOldSQL returns a statement that deletes the old conflict keys in the range.
+func (r ConflictRange) DeleteOldSQL() string {
+	return "DELETE FROM " + ConflictTable + r.where() + " AND old = 1"
 }
 
-// ReadDoubts reads the next n doubts of a stream behind one, or the first for nil, for DoubtOf.
-func ReadDoubts(stream string, after *Doubt, n int) string {
-	r := DoubtRange{Stream: stream}
+// DropConflictsSQL returns a statement that deletes a limited number of a stream's conflict keys. Repeat it until it affects no rows.
+func DropConflictsSQL(stream string) string {
+	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " LIMIT " + strconv.Itoa(conflictsPerStatement)
+}
+
+// ReadConflictsSQL returns a query for the n conflict keys that follow after, or the first n if after is nil. Decode the rows with ParseConflictKey.
+func ReadConflictsSQL(stream string, after *ConflictKey, n int) string {
+	r := ConflictRange{Stream: stream}
 	if after != nil {
 		r.After = after.id
 	}
-	return "SELECT id, what FROM " + DoubtTable + r.where() + " ORDER BY id LIMIT " + strconv.Itoa(n)
+	return "SELECT id, what FROM " + ConflictTable + r.where() + " ORDER BY id LIMIT " + strconv.Itoa(n)
 }
 
-// DoubtOf makes a doubt of what ReadDoubts has read.
-func DoubtOf(row [][]byte) (Doubt, error) {
+// ParseConflictKey decodes a result row of ReadConflictsSQL.
+func ParseConflictKey(row [][]byte) (ConflictKey, error) {
 	if len(row) != 2 {
-		return Doubt{}, fmt.Errorf("read which row is in doubt: %d columns", len(row))
+		return ConflictKey{}, fmt.Errorf("decode conflict key: got %d columns, want 2", len(row))
 	}
-	var n noted
+	var n storedConflict
 	if err := json.Unmarshal(row[1], &n); err != nil {
-		return Doubt{}, fmt.Errorf("read which row is in doubt: %w", err)
+		return ConflictKey{}, fmt.Errorf("decode conflict key: %w", err)
 	}
-	return Doubt{Table: n.Table, At: n.At, id: row[0]}, nil
+	return ConflictKey{Table: n.Table, Key: n.Key, id: row[0]}, nil
 }
 
-// SettleDoubts forgets those of some doubts of a stream that are old: others have come up again.
-func SettleDoubts(stream string, doubts []Doubt) string {
-	ids := make([]byte, 0, 70*len(doubts))
-	for i, d := range doubts {
+// ResolveConflictsSQL returns a statement that deletes the given conflict keys if they are still marked old. Unmarked keys have conflicted again.
+func ResolveConflictsSQL(stream string, conflicts []ConflictKey) string {
+	ids := make([]byte, 0, 70*len(conflicts))
+	for i, d := range conflicts {
 		if i > 0 {
 			ids = append(ids, ", "...)
 		}
 		ids = value.AppendBinary(ids, d.id)
 	}
-	return "DELETE FROM " + DoubtTable + " WHERE stream = " + value.String(stream) + " AND old = 1 AND id IN (" + string(ids) + ")"
+	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " AND old = 1 AND id IN (" + string(ids) + ")"
 }
 
-// MarshalJSON keeps the bytes of literals, which may be text of any character set: each is a character of its own.
-func (p Place) MarshalJSON() ([]byte, error) {
+// MarshalJSON encodes each byte as one character, because the literals can be in any character set.
+func (p Key) MarshalJSON() ([]byte, error) {
 	out := make([]string, len(p))
 	for i, literal := range p {
 		chars := make([]rune, len(literal))
@@ -131,8 +132,8 @@ func (p Place) MarshalJSON() ([]byte, error) {
 	return json.Marshal(out)
 }
 
-// UnmarshalJSON undoes MarshalJSON.
-func (p *Place) UnmarshalJSON(data []byte) error {
+// UnmarshalJSON is the inverse of MarshalJSON.
+func (p *Key) UnmarshalJSON(data []byte) error {
 	var list []string
 	if err := json.Unmarshal(data, &list); err != nil {
 		return err
@@ -141,12 +142,12 @@ func (p *Place) UnmarshalJSON(data []byte) error {
 		*p = nil
 		return nil
 	}
-	out := make(Place, len(list))
+	out := make(Key, len(list))
 	for i, text := range list {
 		literal := make([]byte, 0, len(text))
 		for _, char := range text {
 			if char > 0xFF {
-				return fmt.Errorf("%q is no place of a row", text)
+				return fmt.Errorf("invalid encoded row key %q", text)
 			}
 			literal = append(literal, byte(char))
 		}

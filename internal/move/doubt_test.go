@@ -8,19 +8,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestPlaceJSON: literals may have bytes that are no UTF-8.
-func TestPlaceJSON(t *testing.T) {
-	for _, p := range []move.Place{nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"\x00\xff\"\\"}} {
+// TestKeyJSONRoundTrip checks that literals with invalid UTF-8 survive encoding.
+func TestKeyJSONRoundTrip(t *testing.T) {
+	for _, p := range []move.Key{nil, {}, {"1"}, {"_latin1'caf\xe9'", "x'00FF'"}, {"'né'", "NULL"}, {"\x00\xff\"\\"}} {
 		text, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)
 		}
-		var back move.Place
+		var back move.Key
 		if err := json.Unmarshal(text, &back); err != nil || !slices.Equal(back, p) {
-			t.Errorf("%q became %s, and that %q (%v)", p, text, back, err)
+			t.Errorf("%q encoded as %s and decoded as %q (%v)", p, text, back, err)
 		}
 	}
-	if err := json.Unmarshal([]byte(`["☃"]`), new(move.Place)); err == nil {
-		t.Error("a character that is no byte was taken for one")
+	if err := json.Unmarshal([]byte(`["☃"]`), new(move.Key)); err == nil {
+		t.Error("a character above U+00FF was accepted as a byte")
 	}
 }

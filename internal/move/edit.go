@@ -10,50 +10,50 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// leastEdits is from how many rows on the same columns are worth an UPDATE of their own. mostListed is how many keys a statement lists: from 1,000 on MariaDB makes a table of the list.
-const leastEdits, mostListed = 16, 500
+// minRowsPerUpdate is how many rows must change the same columns to justify a separate UPDATE. maxInListSize limits the keys in one statement, because MariaDB converts an IN list of 1,000 or more values into a table.
+const minRowsPerUpdate, maxInListSize = 16, 500
 
-// An edit is a change that leaves a row's key as it is. Many edits of the same columns are written by one UPDATE, which takes servers a quarter less than to REPLACE these rows:
+// An edit is an update that does not change the row's key. Edits of the same columns are combined into one UPDATE, which costs the server a quarter less than REPLACE:
 //
 //	UPDATE t SET a = ELT(INTERVAL(id, 3, 7), 'x', 'y') WHERE id IN (3, 7)
 //
-// INTERVAL finds the row's number by a binary search, where CASE would try one key after the other. ELT makes text of all values, so only those are edited that come back from it as they were.
+// INTERVAL finds the row by binary search, whereas CASE would compare each key in turn. ELT converts all values to strings, so only types that survive this conversion can be edited.
 type edit struct {
-	// columns has a bit for each column that is set, by its place in the table; 0 is no edit. values are their literals.
+	// columns is a bitmap of the assigned columns, by column index. Zero means no edit. values holds their literals.
 	columns uint64
 	values  []string
 }
 
-// mostEdited is how many of a table's first columns can be edited.
-const mostEdited = 64
+// maxEditableColumns is the number of leading columns that the bitmap can represent.
+const maxEditableColumns = 64
 
-// editable says which columns of a table can be edited, and which must be then since servers may set them by themselves (ON UPDATE). Those of unique keys can't, since the order of rows matters for them.
-func (t *Table) editable() (can, must uint64) {
-	if !t.counted() {
+// editableColumns returns bitmaps of the columns that an edit can set and of those that it must set, because the server might otherwise change them (ON UPDATE). Columns of unique keys cannot be edited, because the result would depend on row order.
+func (t *Table) editableColumns() (can, must uint64) {
+	if !t.hasIntegerKey() {
 		return 0, 0
 	}
-	for _, at := range t.written {
+	for _, at := range t.writable {
 		c := &t.Columns[at]
-		stamp := c.base() == "timestamp" || c.base() == "datetime"
+		isTimestamp := c.baseType() == "timestamp" || c.baseType() == "datetime"
 		switch {
-		case stamp && at >= mostEdited:
+		case isTimestamp && at >= maxEditableColumns:
 			return 0, 0
-		case stamp:
+		case isTimestamp:
 			must |= 1 << at
 		case at == t.key[0]:
-		case c.integer(), c.class() == text && !c.long(), slices.Contains([]string{"decimal", "enum", "date", "time"}, c.base()):
+		case c.isInteger(), c.class() == classText && !c.isLOB(), slices.Contains([]string{"decimal", "enum", "date", "time"}, c.baseType()):
 			can |= 1 << at
 		}
 	}
-	return (can | must) &^ t.others.used, must
+	return (can | must) &^ t.secondary.used, must
 }
 
-// edited are the columns that are set to make one row of a replication stream of another; 0 if that is no edit.
-func (t *Table) edited(before, after *event.Row) (columns uint64) {
-	if t.canEdit == 0 || t.home != nil || !t.fits(after.Table()) {
+// editedColumns returns the columns to set to turn before into after, or 0 if the change cannot be written as an edit.
+func (t *Table) editedColumns(before, after *event.Row) (columns uint64) {
+	if t.canEdit == 0 || t.shardKey != nil || !t.matchesColumnCount(after.Table()) {
 		return 0
 	}
-	for _, at := range t.written {
+	for _, at := range t.writable {
 		if before.IsNull(at) == after.IsNull(at) && bytes.Equal(before.Raw(at), after.Raw(at)) && before.Has(at) {
 			continue
 		}
@@ -65,57 +65,57 @@ func (t *Table) edited(before, after *event.Row) (columns uint64) {
 	return columns | t.mustEdit
 }
 
-// Changed makes of a change in a replication stream what Batch.Change takes; either row may be nil. The stream must be as for Table.RowOf.
-func (r *Reader) Changed(before, after *event.Row) (was, now Row, err error) {
+// EncodeChange converts a binlog row change into the arguments of Batch.AddChange. Either row may be nil. The requirements of Table.RowFromEvent apply.
+func (r *RowEncoder) EncodeChange(before, after *event.Row) (oldRow, newRow Row, err error) {
 	var columns uint64
 	if before != nil && after != nil {
-		columns = r.table.edited(before, after)
+		columns = r.table.editedColumns(before, after)
 	}
-	if now, r.buf, err = r.table.rowOf(r.buf, after, columns); err != nil {
+	if newRow, r.buf, err = r.table.rowFromEvent(r.buf, after, columns); err != nil {
 		return Row{}, Row{}, err
 	}
 	if columns == 0 {
-		was, err = r.table.placeOfRow(before)
-		return was, now, err
+		oldRow, err = r.table.keysFromEvent(before)
+		return oldRow, newRow, err
 	}
-	// Keys are put in order by their digits. A text that names its character set does not go with others.
-	if now.key[0][0] == '-' || slices.ContainsFunc(now.edit.values, func(v string) bool { return v[0] == '_' }) {
-		now = now.Whole()
+	// Keys are sorted by their digits, which is wrong for negative keys. A literal with a character set introducer cannot be mixed with others in ELT.
+	if newRow.key[0][0] == '-' || slices.ContainsFunc(newRow.edit.values, func(v string) bool { return v[0] == '_' }) {
+		newRow = newRow.WithoutEdit()
 	}
-	was = r.table.RowAt(now.key)
-	was.unique = now.unique
-	return was, now, nil
+	oldRow = r.table.KeyOnlyRow(newRow.key)
+	oldRow.unique = newRow.unique
+	return oldRow, newRow, nil
 }
 
-// Whole is the row for a target that may not have it as it was before: all its columns are written.
-func (r Row) Whole() Row {
+// WithoutEdit returns a copy of r that writes all columns. Use it if the target may not have the previous version of the row.
+func (r Row) WithoutEdit() Row {
 	r.edit = edit{}
 	return r
 }
 
-// edits takes those rows out of a list in the order of keys that are worth an UPDATE, by the columns which it sets.
-func edits(rows []*Row) (rest []*Row, by map[uint64][]*Row) {
-	by = map[uint64][]*Row{}
+// groupEdits extracts the rows that justify an UPDATE and groups them by the columns they set. rows must be sorted by key.
+func groupEdits(rows []*Row) (rest []*Row, byColumns map[uint64][]*Row) {
+	byColumns = map[uint64][]*Row{}
 	for _, r := range rows {
 		if r.edit.columns != 0 {
-			by[r.edit.columns] = append(by[r.edit.columns], r)
+			byColumns[r.edit.columns] = append(byColumns[r.edit.columns], r)
 		}
 	}
-	maps.DeleteFunc(by, func(_ uint64, rows []*Row) bool { return len(rows) < leastEdits })
-	return slices.DeleteFunc(rows, func(r *Row) bool { return by[r.edit.columns] != nil }), by
+	maps.DeleteFunc(byColumns, func(_ uint64, rows []*Row) bool { return len(rows) < minRowsPerUpdate })
+	return slices.DeleteFunc(rows, func(r *Row) bool { return byColumns[r.edit.columns] != nil }), byColumns
 }
 
-// updates writes what edits has taken. Each statement claims that its rows are there.
-func (t *Table) updates(by map[uint64][]*Row, most int, yield func(string, *Claim) bool) bool {
-	for _, columns := range slices.Sorted(maps.Keys(by)) {
-		for rows := by[columns]; len(rows) > 0; {
+// updates yields the UPDATE statements for the result of groupEdits. Each is conditional on its rows existing.
+func (t *Table) updates(byColumns map[uint64][]*Row, maxBytes int, yield func(string, *ConditionalWrite) bool) bool {
+	for _, columns := range slices.Sorted(maps.Keys(byColumns)) {
+		for rows := byColumns[columns]; len(rows) > 0; {
 			n := 0
-			for size := 0; n < min(len(rows), mostListed) && size < most; n++ {
+			for size := 0; n < min(len(rows), maxInListSize) && size < maxBytes; n++ {
 				for _, v := range rows[n].edit.values {
 					size += len(v) + 2*len(rows[n].key[0])
 				}
 			}
-			if !yield(t.update(rows[:n]), &Claim{table: t, tried: rows[:n]}) {
+			if !yield(t.updateSQL(rows[:n]), &ConditionalWrite{table: t, attempted: rows[:n]}) {
 				return false
 			}
 			rows = rows[n:]
@@ -124,8 +124,8 @@ func (t *Table) updates(by map[uint64][]*Row, most int, yield func(string, *Clai
 	return true
 }
 
-// update is the statement for edits of the same columns.
-func (t *Table) update(rows []*Row) string {
+// updateSQL returns one UPDATE for rows that edit the same columns.
+func (t *Table) updateSQL(rows []*Row) string {
 	var keys, b strings.Builder
 	for _, r := range rows {
 		keys.WriteByte(',')
@@ -133,7 +133,7 @@ func (t *Table) update(rows []*Row) string {
 	}
 	key, n := value.Ident(t.Columns[t.key[0]].Name), 0
 	b.WriteString("UPDATE " + t.String() + " FORCE INDEX (" + value.Ident(t.index) + ") SET ")
-	for _, at := range t.written {
+	for _, at := range t.writable {
 		if rows[0].edit.columns&(1<<at) == 0 {
 			continue
 		}
@@ -145,7 +145,7 @@ func (t *Table) update(rows []*Row) string {
 			b.WriteByte(',')
 			b.WriteString(r.edit.values[n])
 		}
-		if b.WriteByte(')'); t.Columns[at].class() == folded { // as text the number of a member might be the name of another one
+		if b.WriteByte(')'); t.Columns[at].class() == classOrdinal { // as a string, a member's number could match another member's name
 			b.WriteString(" + 0")
 		}
 		n++
@@ -154,20 +154,19 @@ func (t *Table) update(rows []*Row) string {
 	return b.String()
 }
 
-// Instead are the statements that put the rows of an UPDATE or an upsert in the place of whatever is in their way, where the target has not had all of them, or not as the source had; false if the
-// claim is one in a Shared table.
-func (c *Claim) Instead(most int) (statements []string, ok bool) {
-	if c.tried == nil {
+// FallbackSQL returns REPLACE statements for the rows of an UPDATE or upsert. Use them if rows were missing on the target or differed from the source. ok is false for a write to a MultiSource table.
+func (c *ConditionalWrite) FallbackSQL(maxBytes int) (statements []string, ok bool) {
+	if c.attempted == nil {
 		return nil, false
 	}
-	pack(c.table.Into("REPLACE"), texts(c.tried), ", ", most, func(sql string, _, _ int) bool {
+	packStatements(c.table.InsertPrefix("REPLACE"), rowTexts(c.attempted), ", ", maxBytes, func(sql string, _, _ int) bool {
 		statements = append(statements, sql)
 		return true
 	})
 	return statements, true
 }
 
-func texts(rows []*Row) []string {
+func rowTexts(rows []*Row) []string {
 	out := make([]string, len(rows))
 	for i, r := range rows {
 		out[i] = r.text

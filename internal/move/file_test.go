@@ -8,20 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestFile: rows that are read go as a file where the columns allow it, and changes as statements all the same.
-func TestFile(t *testing.T) {
+// TestLoadData checks that copied rows use LOAD DATA if the column types allow it, and that changes still use statements.
+func TestLoadData(t *testing.T) {
 	columns := []move.Column{{Name: "id", Type: "int"}, {Name: "t", Type: "text", Charset: "utf8mb4", Nullable: true}, {Name: "g", Type: "int", Generated: true}}
-	made, err := move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	filed := made.Filed()
-	b, r := filed.NewBatch(), filed.NewReader()
-	b.Change(made.RowOfText([][]byte{[]byte("2"), []byte("old")}), made.RowOfText([][]byte{[]byte("2"), []byte("new")}))
+	loadable := tbl.WithLoadData()
+	b, r := loadable.NewBatch(), loadable.NewRowEncoder()
+	b.AddChange(tbl.RowFromText([][]byte{[]byte("2"), []byte("old")}), tbl.RowFromText([][]byte{[]byte("2"), []byte("new")}))
 	for _, row := range [][][]byte{{[]byte("1"), []byte("a\tb\nc\\N\x00")}, {[]byte("2"), []byte("old")}, {[]byte("3"), nil}, {[]byte("4"), []byte("")}} {
-		b.Fill(r.Row(row))
+		b.AddCopied(r.Encode(row))
 	}
-	statement, rows, ok := b.File()
+	statement, rows, ok := b.LoadData()
 	if !ok || statement != "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE `shop`.`item` CHARACTER SET binary FIELDS TERMINATED BY '\\t' ESCAPED BY '\\\\' LINES TERMINATED BY '\\n' (`id`, `t`)" {
 		t.Errorf("%s (%v)", statement, ok)
 	}
@@ -35,7 +35,7 @@ func TestFile(t *testing.T) {
 		}
 	}
 	columns[1].Type = "json"
-	if made, err = move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")}); err != nil || made.Filed() != made {
-		t.Errorf("JSON went as a file (%v)", err)
+	if tbl, err = move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")}); err != nil || tbl.WithLoadData() != tbl {
+		t.Errorf("a table with a JSON column uses LOAD DATA (%v)", err)
 	}
 }

@@ -2,7 +2,7 @@ package move
 
 import "strings"
 
-// Mentions says whether a statement has a table's or database's name in it, as a word.
+// Mentions reports whether a statement contains a table or database name as a whole word.
 func Mentions(text, name string) bool {
 	text, name = strings.ToLower(text), strings.ToLower(name)
 	for rest := text; ; {

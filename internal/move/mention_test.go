@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestMentions: a name counts where it stands as a word.
+// TestMentions checks that a name matches only as a whole word.
 func TestMentions(t *testing.T) {
 	for _, c := range []struct {
 		text string

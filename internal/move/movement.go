@@ -11,30 +11,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// StreamID is the name of the stream that leaves a source of a movement, as its targets know it.
+// StreamID returns the ID under which the targets store the stream from one source of a movement.
 func StreamID(m *reshardv1.Movement, source int) string {
 	return m.GetWorkflow() + "#" + strconv.FormatUint(uint64(m.GetLeg()), 10) + "/" + m.GetSources()[source].GetShard()
 }
 
-// ParseStreamID takes a stream's name apart; false if it is none.
-func ParseStreamID(id string) (workflow string, leg uint32, ok bool) {
+// ParseStreamID parses a stream ID. ok is false if id is malformed.
+func ParseStreamID(id string) (workflow string, generation uint32, ok bool) {
 	workflow, rest, found := strings.Cut(id, "#")
-	digits, _, also := strings.Cut(rest, "/")
+	digits, _, hasShard := strings.Cut(rest, "/")
 	n, err := strconv.ParseUint(digits, 10, 32)
-	return workflow, uint32(n), found && also && err == nil
+	return workflow, uint32(n), found && hasShard && err == nil
 }
 
-// TargetsOf are the targets of a movement that get rows of a source, as places in their list: those that have keyspace ids in common with it, and all of them if
-// it is the one whose rows go to each of them, or the rows go to another keyspace.
+// TargetsOf returns the indexes of the targets that receive rows from a source. These are the targets whose key ranges overlap the source's. All targets are included if this source supplies the tables that every target holds in full, or if they are in another keyspace.
 func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
 	from := m.GetSources()[source]
-	own, err := vindex.ParseShardName(from.GetShard())
+	sourceRange, err := vindex.ParseShardName(from.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	whole := false
+	toAll := false
 	for _, t := range m.GetTables() {
-		whole = whole || source == 0 && t.GetOnTargets() == nil
+		toAll = toAll || source == 0 && t.GetOnTargets() == nil
 	}
 	var out []int
 	for i, t := range m.GetTargets() {
@@ -42,14 +41,14 @@ func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
 		if err != nil {
 			return nil, err
 		}
-		if whole || t.GetKeyspace() != from.GetKeyspace() || own.Intersects(r) {
+		if toAll || t.GetKeyspace() != from.GetKeyspace() || sourceRange.Intersects(r) {
 			out = append(out, i)
 		}
 	}
 	return out, nil
 }
 
-// StreamsInto lists, for each target of a movement, the sources whose rows it gets.
+// StreamsInto returns, for each target of a movement, the indexes of the sources that stream into it.
 func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 	out := make([][]int, len(m.GetTargets()))
 	for source := range m.GetSources() {
@@ -64,42 +63,42 @@ func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 	return out, nil
 }
 
-// CopiedPrefix begins the names of tables with the rows of which a materialized query's result is made.
-const CopiedPrefix = "_rows_of_"
+// StagingTablePrefix is the name prefix of the tables that hold the source rows of a materialized query.
+const StagingTablePrefix = "_rows_of_"
 
-// AcrossKeyspaces says whether a movement's rows go to another keyspace: then both sides serve, and single tables are closed.
+// AcrossKeyspaces reports whether a movement's target is another keyspace. In that case both source and target shards serve, and writes are blocked per table.
 func AcrossKeyspaces(m *reshardv1.Movement) bool {
 	return len(m.GetSources()) > 0 && len(m.GetTargets()) > 0 && m.GetSources()[0].GetKeyspace() != m.GetTargets()[0].GetKeyspace()
 }
 
-// Follows says whether a shard has copies of the tables of other shards of its keyspace, and does not serve.
-func Follows(list []*reshardv1.Movement, keyspace, shard string) bool {
+// IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its keyspace.
+func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
 		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == keyspace && e.GetShard() == shard })
 	})
 }
 
-// Conflict says why two movements can't be at the same time; "" if they can. Whoever only copies a table leaves it to others to copy it too.
+// Conflict names the object that prevents two movements from running concurrently, or returns "". Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
-		if e := shared(a, b); e != nil {
+		if e := commonShard(a, b); e != nil {
 			return "rows of " + e.GetKeyspace() + "/" + e.GetShard()
 		}
 		return ""
 	}
-	owns, reads := tablesOf(a)
-	for _, name := range append(owns, reads...) {
+	writes, reads := tablesOf(a)
+	for _, name := range append(writes, reads...) {
 		others, read := tablesOf(b)
-		if slices.Contains(others, name) || slices.Contains(owns, name) && slices.Contains(read, name) {
+		if slices.Contains(others, name) || slices.Contains(writes, name) && slices.Contains(read, name) {
 			return "table " + name
 		}
 	}
 	return ""
 }
 
-// shared is a shard that two movements both read or write; nil if there is none.
-func shared(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
+// commonShard returns a shard that both movements read or write, or nil.
+func commonShard(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
 	for _, e := range slices.Concat(a.GetSources(), a.GetTargets()) {
 		if slices.ContainsFunc(slices.Concat(b.GetSources(), b.GetTargets()), func(o *reshardv1.MovementEnd) bool {
 			return o.GetKeyspace() == e.GetKeyspace() && o.GetShard() == e.GetShard()
@@ -110,31 +109,31 @@ func shared(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
 	return nil
 }
 
-// GoesFirst says whether the copy of b has to wait for that of a: it runs, has a higher priority, and needs one of the same shards.
-func GoesFirst(a, b *reshardv1.Movement) bool {
-	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() && shared(a, b) != nil
+// HasPriorityOver reports whether the copy of b must wait for a. It must if a is running, has a higher priority and uses one of the same shards.
+func HasPriorityOver(a, b *reshardv1.Movement) bool {
+	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() && commonShard(a, b) != nil
 }
 
-// tablesOf are the tables that a movement changes, and those that it only reads, as KEYSPACE.TABLE.
-func tablesOf(m *reshardv1.Movement) (owns, reads []string) {
+// tablesOf returns the tables that a movement modifies and those that it only reads, as KEYSPACE.TABLE.
+func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 	for _, t := range m.GetTables() {
 		from := m.GetSources()[0].GetKeyspace() + "." + t.GetName()
 		if t.GetInto() != "" {
-			reads, owns = append(reads, from), append(owns, m.GetTargets()[0].GetKeyspace()+"."+t.GetInto())
+			reads, writes = append(reads, from), append(writes, m.GetTargets()[0].GetKeyspace()+"."+t.GetInto())
 			continue
 		}
-		owns = append(owns, from, m.GetTargets()[0].GetKeyspace()+"."+t.GetName())
+		writes = append(writes, from, m.GetTargets()[0].GetKeyspace()+"."+t.GetName())
 	}
-	return owns, reads
+	return writes, reads
 }
 
-// Closed says whether a table of a shard's database is to take no writes, because another keyspace serves it now.
-func Closed(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
+// RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace now serves it.
+func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
 		if slices.ContainsFunc(m.GetDebts(), func(d *reshardv1.Debt) bool {
 			return d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database && slices.Contains(d.GetDrop(), table)
 		}) {
-			return true // it is about to go
+			return true // the table is about to be dropped
 		}
 		return AcrossKeyspaces(m) && m.GetLeg() > 1 && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
@@ -143,18 +142,18 @@ func Closed(list []*reshardv1.Movement, keyspace, shard, database, table string)
 	})
 }
 
-// Turn lets the rows of a movement go the other way.
-func Turn(m *reshardv1.Movement) {
-	leg := m.GetLeg() + 1
-	m.Leg = &leg
+// Reverse swaps the sources and targets of a movement and increments its stream generation.
+func Reverse(m *reshardv1.Movement) {
+	generation := m.GetLeg() + 1
+	m.Leg = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
 	for _, t := range m.GetTables() {
 		t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()
 	}
 }
 
-// Keys are the indexes that a movement's record has for some tables of its targets, by their names, and the tables for which it has none.
-func Keys(m *reshardv1.Movement, tables []string) (keys map[string]string, unknown []string) {
+// RecordedIndexes returns the index definitions that the movement record stores for the given target tables, by table name. unknown lists the tables for which it stores none.
+func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]string, unknown []string) {
 	keys = map[string]string{}
 	for _, t := range m.GetTables() {
 		switch name := cmp.Or(t.GetInto(), t.GetName()); {
@@ -168,14 +167,14 @@ func Keys(m *reshardv1.Movement, tables []string) (keys map[string]string, unkno
 	return keys, unknown
 }
 
-// Placed returns how the rows of a table are placed; nil without a placement.
-func (t *Table) Placed(how *reshardv1.Placement) (*Placement, error) {
-	if how == nil {
+// PlacementFromProto returns the Placement that spec describes, or nil if spec is nil.
+func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error) {
+	if spec == nil {
 		return nil, nil
 	}
-	v, err := vindex.New(how.GetVindex(), how.GetVindex(), how.GetParams(), vindex.Options{})
+	v, err := vindex.New(spec.GetVindex(), spec.GetVindex(), spec.GetParams(), vindex.Options{})
 	if err != nil {
 		return nil, fmt.Errorf("table %s: %w", t, err)
 	}
-	return t.Placement(v, how.GetColumns())
+	return t.Placement(v, spec.GetColumns())
 }

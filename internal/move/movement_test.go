@@ -9,21 +9,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestConflict: rows are moved by one workflow at a time, and may be copied by many.
+// TestConflict checks that only one workflow at a time can move a set of rows, while many can copy them.
 func TestConflict(t *testing.T) {
 	end := func(keyspace, shard string) []*reshardv1.MovementEnd {
 		return []*reshardv1.MovementEnd{{Keyspace: &keyspace, Shard: &shard}}
 	}
-	make := func(from, to []*reshardv1.MovementEnd, table, into string) *reshardv1.Movement {
+	movement := func(from, to []*reshardv1.MovementEnd, table, into string) *reshardv1.Movement {
 		out := &reshardv1.Movement{Sources: from, Targets: to, Tables: []*reshardv1.MovedTable{{Name: &table}}}
 		if into != "" {
 			out.Tables[0].Into = proto.String(into)
 		}
 		return out
 	}
-	split, other := make(end("shop", "-"), end("shop", "-80"), "item", ""), make(end("shop", "80-c0"), end("shop", "80-"), "item", "")
-	in, in2 := make(end("main", "0"), end("shop", "-"), "item", ""), make(end("main", "0"), end("shop", "-"), "order", "")
-	view, view2 := make(end("shop", "-"), end("main", "0"), "item", "a"), make(end("shop", "-"), end("main", "0"), "item", "b")
+	split, other := movement(end("shop", "-"), end("shop", "-80"), "item", ""), movement(end("shop", "80-c0"), end("shop", "80-"), "item", "")
+	in, in2 := movement(end("main", "0"), end("shop", "-"), "item", ""), movement(end("main", "0"), end("shop", "-"), "order", "")
+	view, view2 := movement(end("shop", "-"), end("main", "0"), "item", "a"), movement(end("shop", "-"), end("main", "0"), "item", "b")
 	for name, c := range map[string]struct {
 		a, b *reshardv1.Movement
 		want string

@@ -10,20 +10,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// The order of a table is that of its key's index; one whose columns all descend is read backwards.
+// A table is scanned in the order of its key's index. An index whose columns are all descending is scanned backward.
 
-// fullSet is how many members a SET can have. With the last of them servers sort its value as a large number, and compare it as a negative one.
-const fullSet = 64
+// maxSetMembers is the maximum number of members in a SET. The server sorts a value that contains the 64th member as unsigned but compares it as signed.
+const maxSetMembers = 64
 
-// Seekable says that servers find the rows behind a place without reading those before it. They do not where the key begins with an ENUM or SET of too many values to list them.
+// Seekable reports whether the server can seek to a key value without scanning the preceding rows. It cannot if the key starts with an ENUM or SET that has too many values for an IN list.
 func (t *Table) Seekable() bool {
-	return t.Walkable() && (t.Columns[t.key[0]].members() == 0 || t.listed(0) > 0)
+	return t.HasKey() && (t.Columns[t.key[0]].memberCount() == 0 || t.enumerableValues(0) > 0)
 }
 
-// Descending has a bit for each column of the key that descends in the table's order, by its place in the key. Which rows are behind a place depends on it.
+// Descending returns a bitmap of the key columns that are scanned in descending order, by position in the key. It determines which rows follow a key value.
 func (t *Table) Descending() uint64 { return t.descending }
 
-// KeyDigest is a digest of what a place means: of the key's columns, their types, collations and directions. Who keeps a place while the table may be altered keeps this with it.
+// KeyDigest returns a hash of the key's column names, types, collations and directions. Store it with a saved Key to detect schema changes that invalidate the Key.
 func (t *Table) KeyDigest() uint64 {
 	sum := fnv.New64a()
 	for part, at := range t.key {
@@ -35,7 +35,7 @@ func (t *Table) KeyDigest() uint64 {
 
 func (t *Table) descends(part int) bool { return t.descending&(1<<part) != 0 }
 
-func (t *Table) order() string {
+func (t *Table) orderBy() string {
 	names := t.quotedKey()
 	for i := range names {
 		if t.descends(i) {
@@ -45,14 +45,14 @@ func (t *Table) order() string {
 	return " ORDER BY " + strings.Join(names, ", ")
 }
 
-// where is the condition for a range, "" for the whole table.
+// where returns the WHERE clause for a range, or "" for the whole table.
 func (t *Table) where(r Range) string {
 	var parts []string
 	if r.After != nil {
-		parts = append(parts, t.bound(r.After, 0, true))
+		parts = append(parts, t.boundCondition(r.After, 0, true))
 	}
 	if r.Upto != nil {
-		parts = append(parts, t.bound(r.Upto, 0, false))
+		parts = append(parts, t.boundCondition(r.Upto, 0, false))
 	}
 	if parts == nil {
 		return ""
@@ -60,10 +60,9 @@ func (t *Table) where(r Range) string {
 	return " WHERE " + strings.Join(parts, " AND ")
 }
 
-// bound is the condition for the rows behind a place, or else for all others, by the key's columns from one on: a > 1 OR a = 1 AND b > 2. Servers go straight to the place for that. For
-// (a, b) > (1, 2) they read the whole table, and for a >= 1 AND (a > 1 OR b > 2) all rows with a = 1.
-func (t *Table) bound(p Place, part int, behind bool) string {
-	c, greater := &t.Columns[t.key[part]], behind != t.descends(part)
+// boundCondition returns the condition for the rows after p or, if after is false, for all other rows. It covers the key columns from part onward, in the form a > 1 OR a = 1 AND b > 2, for which the server seeks directly. For (a, b) > (1, 2) it scans the whole table, and for a >= 1 AND (a > 1 OR b > 2) all rows with a = 1.
+func (t *Table) boundCondition(p Key, part int, after bool) string {
+	c, greater := &t.Columns[t.key[part]], after != t.descends(part)
 	name, op := value.Ident(c.Name), " <"
 	if c.isFullSet() {
 		name = "CAST(" + name + " AS UNSIGNED)"
@@ -72,71 +71,69 @@ func (t *Table) bound(p Place, part int, behind bool) string {
 		op = " >"
 	}
 	if part == len(t.key)-1 {
-		if !behind {
+		if !after {
 			op += "="
 		}
 		return "(" + name + op + " " + p[part] + ")"
 	}
-	beyond, at, rest := name+op+" "+p[part], name+" = "+p[part], t.bound(p, part+1, behind)
-	if n, err := strconv.Atoi(p[part]); err == nil && 0 <= n && n < t.listed(part) {
+	beyond, at, rest := name+op+" "+p[part], name+" = "+p[part], t.boundCondition(p, part+1, after)
+	if n, err := strconv.Atoi(p[part]); err == nil && 0 <= n && n < t.enumerableValues(part) {
 		from, to := 0, n
 		if greater {
-			from, to = n+1, t.listed(part)
+			from, to = n+1, t.enumerableValues(part)
 		}
-		if from == to { // said twice, since servers sort all rows of an ENUM or SET that they take for constant
+		if from == to { // repeated, because a constant ENUM or SET causes a filesort
 			return "((" + at + " OR " + at + " + 0) AND " + rest + ")"
 		}
-		beyond = name + " IN (" + numbers(from, to) + ")"
+		beyond = name + " IN (" + numberList(from, to) + ")"
 	}
 	return "(" + beyond + " OR " + at + " AND " + rest + ")"
 }
 
-// listed is how many values a column of the key can have, from 0 on, if conditions list them, and else 0: in an ENUM or SET servers seek by = and IN alone. The last column has too few rows behind
-// each value to be worth it.
-func (t *Table) listed(part int) int {
+// enumerableValues returns the number of possible values of a key column, counted from 0, if conditions should list them. Otherwise it returns 0. The server can seek on an ENUM or SET only with = and IN. The last key column has too few rows per value to benefit.
+func (t *Table) enumerableValues(part int) int {
 	c := &t.Columns[t.key[part]]
-	members := c.members()
+	members := c.memberCount()
 	values := members + 1
-	if c.base() == "set" {
+	if c.baseType() == "set" {
 		values = 1 << min(members, 16)
 	}
-	if members == 0 || values > mostListed || part == len(t.key)-1 {
+	if members == 0 || values > maxInListSize || part == len(t.key)-1 {
 		return 0
 	}
 	return values
 }
 
-// uncovered is a column that a SELECT of the key needs besides, with its comma, or "". MySQL may take several ranges for dearer than they are, and would rather go through the whole of an index
-// that has all it is asked for, even if it is told to use that index.
-func (t *Table) uncovered() string {
-	for _, at := range t.written {
-		if c := &t.Columns[at]; len(t.key) > 1 && !c.long() && !slices.Contains(t.key, at) {
+// nonCoveredColumn returns a non-key column to add to a SELECT of the key, with a leading comma, or "". MySQL can overestimate the cost of several ranges and scan a whole covering index instead, even with FORCE INDEX.
+func (t *Table) nonCoveredColumn() string {
+	for _, at := range t.writable {
+		if c := &t.Columns[at]; len(t.key) > 1 && !c.isLOB() && !slices.Contains(t.key, at) {
 			return ", " + value.Ident(c.Name)
 		}
 	}
 	return ""
 }
 
-// members is how many an ENUM or SET has, and 0 for other types. It is too many for an ENUM with commas in its names.
-func (c *Column) members() int {
-	if c.class() != folded || c.base() == "bit" {
+// memberCount returns the number of members of an ENUM or SET, and 0 for other types. It overcounts if ENUM members contain commas.
+func (c *Column) memberCount() int {
+	if c.class() != classOrdinal || c.baseType() == "bit" {
 		return 0
 	}
 	return strings.Count(c.Type, ",") + 1
 }
 
-func (c *Column) isFullSet() bool { return c.members() == fullSet && c.base() == "set" }
+func (c *Column) isFullSet() bool { return c.memberCount() == maxSetMembers && c.baseType() == "set" }
 
-// equal is what a column equals that has the value of a literal.
-func (c *Column) equal(literal string) string {
+// equalityOperand returns the expression to compare the column with to test that it equals literal.
+func (c *Column) equalityOperand(literal string) string {
 	if c.isFullSet() {
 		return "CAST(" + literal + " AS SIGNED)"
 	}
 	return literal
 }
 
-// numbers lists those from one up to another, without it.
-func numbers(from, to int) string {
+// numberList returns the integers in [from, to), separated by commas.
+func numberList(from, to int) string {
 	out := make([]string, 0, to-from)
 	for n := from; n < to; n++ {
 		out = append(out, itoa(n))

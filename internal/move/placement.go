@@ -11,17 +11,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Pick reads some columns as vindexes take them. It does not change.
-type Pick struct {
+// Projection reads a subset of a table's columns as vindex values. It is immutable.
+type Projection struct {
 	table   *Table
 	columns []int
 }
 
-// Pick returns what reads columns.
-func (t *Table) Pick(columns []string) (*Pick, error) {
-	p := &Pick{table: t}
+// Project returns the Projection of the named columns.
+func (t *Table) Project(columns []string) (*Projection, error) {
+	p := &Projection{table: t}
 	for _, name := range columns {
-		i := t.column(name)
+		i := t.columnIndex(name)
 		if i < 0 {
 			return nil, fmt.Errorf("table %s has no column %s", t, name)
 		}
@@ -30,8 +30,8 @@ func (t *Table) Pick(columns []string) (*Pick, error) {
 	return p, nil
 }
 
-// Values are the columns of a row that Rows has read, behind what PlaceOf takes.
-func (p *Pick) Values(row [][]byte) []vindex.Value {
+// Values extracts the projected columns from a result row of ValuesSQL, in which they follow the key columns.
+func (p *Projection) Values(row [][]byte) []vindex.Value {
 	out := make([]vindex.Value, len(p.columns))
 	for i, at := range p.columns {
 		out[i] = p.table.Columns[at].vindexValue(row[len(p.table.key)+i])
@@ -39,21 +39,20 @@ func (p *Pick) Values(row [][]byte) []vindex.Value {
 	return out
 }
 
-// Placement says which keyspace ids the rows of a table have. It does not change.
+// Placement computes the keyspace IDs of a table's rows. It is immutable.
 type Placement struct {
-	Pick
+	Projection
 	single vindex.Functional
 	multi  vindex.MultiColumn
 }
 
-// Placement returns how rows are placed by a vindex over columns. A vindex whose mapping lies in a table is an error: its rows say where a row is,
-// and not where it belongs.
+// Placement returns the Placement for a vindex on the given columns. It rejects lookup vindexes, which record where a row is and not where it belongs.
 func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error) {
-	pick, err := t.Pick(columns)
+	projection, err := t.Project(columns)
 	if err != nil {
-		return nil, fmt.Errorf("by what rows are placed: %w", err)
+		return nil, fmt.Errorf("resolve sharding columns: %w", err)
 	}
-	p := &Placement{Pick: *pick}
+	p := &Placement{Projection: *projection}
 	switch v := v.(type) {
 	case vindex.MultiColumn:
 		p.multi = v
@@ -63,64 +62,70 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 		}
 		p.single = v
 	default:
-		return nil, fmt.Errorf("table %s: the vindex that places its rows is no function of their values", t)
+		return nil, fmt.Errorf("table %s: the primary vindex must be a functional vindex", t)
 	}
 	return p, nil
 }
 
-// Followable says whether the places of rows can be told from a replication stream too: it has the bytes of text, and not its characters.
-func (p *Placement) Followable() error {
+// CheckStreamable returns an error if keyspace IDs cannot be computed from binlog events, which contain strings in the column's own character set.
+func (p *Placement) CheckStreamable() error {
 	for _, at := range p.columns {
-		if c := &p.table.Columns[at]; c.class() == text && !slices.Contains(sameAsUTF8, c.Charset) {
-			return fmt.Errorf("table %s: rows are placed by column %s, whose character set %s can't be read from a replication stream: make it utf8mb4", p.table, c.Name, c.Charset)
+		if c := &p.table.Columns[at]; c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
+			return fmt.Errorf("table %s: sharding column %s uses character set %s, which cannot be decoded from the binlog; convert it to utf8mb4", p.table, c.Name, c.Charset)
 		}
 	}
 	return nil
 }
 
-// Rows reads, of each row of a range, what PlaceOf and then Values, or Placement.ID, take.
-func (p *Pick) Rows(r Range) string {
-	out := strings.Join(p.names(), ", ")
-	if p.table.Walkable() {
+// ValuesSQL returns a query for the key and the projected columns of each row in a range. Decode the result with Table.KeyOf and Values or Placement.KeyspaceID.
+func (p *Projection) ValuesSQL(r Range) string {
+	out := strings.Join(p.expressions(), ", ")
+	if p.table.HasKey() {
 		out = p.table.keySelect() + ", " + out
 	}
 	return "SELECT " + out + p.table.from() + p.table.where(r)
 }
 
-// RowsAt is Rows for the rows at some places, at least one.
-func (p *Pick) RowsAt(at ...Place) string { return p.Rows(Range{}) + p.table.whereAt(at) }
+// ValuesAtSQL is like ValuesSQL for the given keys. At least one key is required.
+func (p *Projection) ValuesAtSQL(at ...Key) string {
+	return p.ValuesSQL(Range{}) + p.table.whereKeys(at)
+}
 
-// names are the columns, text in UTF-8.
-func (p *Pick) names() []string {
+// expressions returns the select expressions for the columns, with strings converted to UTF-8.
+func (p *Projection) expressions() []string {
 	out := make([]string, len(p.columns))
 	for i, at := range p.columns {
 		c := &p.table.Columns[at]
-		if out[i] = value.Ident(c.Name); c.class() == text && !slices.Contains(sameAsUTF8, c.Charset) {
+		if out[i] = value.Ident(c.Name); c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
 			out[i] = "CONVERT(" + out[i] + " USING utf8mb4)"
 		}
 	}
 	return out
 }
 
-// Read is Table.Read with the columns for IDOfText behind the others.
-func (p *Placement) Read(r Range, n int) string { return p.with(p.table.Read(r, n)) }
+// SelectRangeSQL is like Table.SelectRangeSQL but appends the columns that KeyspaceIDFromText needs.
+func (p *Placement) SelectRangeSQL(r Range, n int) string {
+	return p.addShardingColumns(p.table.SelectRangeSQL(r, n))
+}
 
-// ReadOnly is Table.ReadOnly in the same way.
-func (p *Placement) ReadOnly(at ...Place) string { return p.with(p.table.ReadOnly(at...)) }
+// SelectKeysSQL is like Table.SelectKeysSQL but appends the columns that KeyspaceIDFromText needs.
+func (p *Placement) SelectKeysSQL(at ...Key) string {
+	return p.addShardingColumns(p.table.SelectKeysSQL(at...))
+}
 
-func (p *Placement) with(read string) string {
+func (p *Placement) addShardingColumns(read string) string {
 	head, tail, _ := strings.Cut(read, p.table.from())
-	return head + ", " + strings.Join(p.names(), ", ") + p.table.from() + tail
+	return head + ", " + strings.Join(p.expressions(), ", ") + p.table.from() + tail
 }
 
-// IDOfText is ID for a row that Read has read.
-func (p *Placement) IDOfText(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
-	return p.id(row[len(row)-len(p.columns):], scratch)
+// KeyspaceIDFromText is like KeyspaceID for a result row of SelectRangeSQL.
+func (p *Placement) KeyspaceIDFromText(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
+	return p.keyspaceID(row[len(row)-len(p.columns):], scratch)
 }
 
-// IDOf is ID for a row of a replication stream.
-func (p *Placement) IDOf(r *event.Row, scratch []byte) (id []byte, ok bool, err error) {
-	if err := p.Followable(); err != nil {
+// KeyspaceIDFromEvent is like KeyspaceID for a row of a binlog event.
+func (p *Placement) KeyspaceIDFromEvent(r *event.Row, scratch []byte) (id []byte, ok bool, err error) {
+	if err := p.CheckStreamable(); err != nil {
 		return nil, false, err
 	}
 	texts := make([][]byte, len(p.columns))
@@ -132,23 +137,23 @@ func (p *Placement) IDOf(r *event.Row, scratch []byte) (id []byte, ok bool, err 
 			return nil, false, err
 		}
 	}
-	return p.id(texts, scratch)
+	return p.keyspaceID(texts, scratch)
 }
 
-// Alike says that two rows of a replication stream have the same bytes in the columns that place them.
-func (p *Placement) Alike(a, b *event.Row) bool {
+// SameShardingKey reports whether two binlog rows have identical bytes in their sharding columns.
+func (p *Placement) SameShardingKey(a, b *event.Row) bool {
 	return !slices.ContainsFunc(p.columns, func(at int) bool { return a.Raw(at) == nil || b.Raw(at) == nil || !bytes.Equal(a.Raw(at), b.Raw(at)) })
 }
 
-// sameAsUTF8 are the character sets whose bytes are UTF-8.
-var sameAsUTF8 = []string{"utf8mb4", "utf8mb3", "utf8", "ascii"}
+// utf8Charsets lists the character sets that are subsets of UTF-8.
+var utf8Charsets = []string{"utf8mb4", "utf8mb3", "utf8", "ascii"}
 
-// ID returns the keyspace id of a row that Rows has read; false if no shard can hold it. The id may lie in scratch.
-func (p *Placement) ID(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
-	return p.id(row[len(p.table.key):], scratch)
+// KeyspaceID returns the keyspace ID for a result row of ValuesSQL. ok is false if the row maps to no shard. The ID may alias scratch.
+func (p *Placement) KeyspaceID(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
+	return p.keyspaceID(row[len(p.table.key):], scratch)
 }
 
-func (p *Placement) id(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
+func (p *Placement) keyspaceID(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
 	if p.multi == nil {
 		d, err := p.single.Map(p.table.Columns[p.columns[0]].vindexValue(row[0]), scratch)
 		return d.ID, d.Kind == vindex.DestID, err
@@ -161,25 +166,25 @@ func (p *Placement) id(row [][]byte, scratch []byte) (id []byte, ok bool, err er
 	return d.ID, d.Kind == vindex.DestID, err
 }
 
-// vindexValue is a value as vindexes take it, of the same kind as what the gateway makes of the column's rows.
+// vindexValue converts v to a vindex value of the same kind that the gateway uses for this column.
 func (c *Column) vindexValue(v []byte) vindex.Value {
 	if v == nil {
 		return vindex.Value{Kind: vindex.Null}
 	}
-	return vindex.Value{Kind: c.taken, Raw: v}
+	return vindex.Value{Kind: c.vindexValueKind, Raw: v}
 }
 
 func (c *Column) vindexKind() vindex.ValueKind {
 	switch class := c.class(); {
-	case c.base() == "decimal":
+	case c.baseType() == "decimal":
 		return vindex.Decimal
-	case class == number && strings.Contains(strings.ToLower(c.Type), "unsigned"):
+	case class == classNumber && strings.Contains(strings.ToLower(c.Type), "unsigned"):
 		return vindex.Uint
-	case class == number:
+	case class == classNumber:
 		return vindex.Int
-	case class == inexact:
+	case class == classFloat:
 		return vindex.Float
-	case class == octets, class == shape, c.base() == "bit":
+	case class == classBinary, class == classSpatial, c.baseType() == "bit":
 		return vindex.Binary
 	}
 	return vindex.Text

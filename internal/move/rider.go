@@ -9,62 +9,59 @@ import (
 )
 
 const (
-	// listBytes is the most that a server makes of a list of values: less than the smallest packet that one allows by default.
-	listBytes = 4_000_000
-	// A chart costs something for each key that might be there, on each server, and a list for each row that is. So there are charts for at most mostCharted servers, and where
-	// at most chartSpread keys fit in for each row.
-	mostCharted, chartSpread = 16, 2
+	// groupConcatMaxLen limits the size of a GROUP_CONCAT result. It is below the smallest default max_allowed_packet.
+	groupConcatMaxLen = 4_000_000
+	// The cost of a membership bitmap grows with the number of possible keys and of servers, and that of a value list with the number of rows. Bitmaps are therefore used for at most maxBitmapServers servers and maxBitmapKeysPerRow possible keys per row.
+	maxBitmapServers, maxBitmapKeysPerRow = 16, 2
 )
 
-// A Rider is a column that goes with Table.Sum to one server, and shows that all rows which were summed up belong there. That spares the server to go through them once more, for Pick.Rows.
-// The zero value is none, and shows nothing.
-type Rider struct {
-	column string
-	shows  func(answer []byte, rows uint64) bool
+// KeyRangeCheck is an extra aggregate in the checksum query (Table.ChecksumSQL). It confirms that every row in the chunk belongs to the shard's key range, which avoids a second scan with Projection.ValuesSQL. The zero value adds no aggregate and confirms nothing.
+type KeyRangeCheck struct {
+	column   string
+	confirms func(result []byte, rows uint64) bool
 }
 
-// Placed says that all rows belong on the server, by its answer to the rider and the number of rows. If not they may all the same.
-func (r Rider) Placed(answer []byte, rows uint64) bool {
-	return r.shows != nil && r.shows(answer, rows)
+// Confirms reports whether the aggregate's result and the row count prove that all rows belong to the shard. False is inconclusive.
+func (r KeyRangeCheck) Confirms(result []byte, rows uint64) bool {
+	return r.confirms != nil && r.confirms(result, rows)
 }
 
-// Riders are those for a range that has about so many rows, on servers that are to have these key ranges. They are none unless rows are placed by one column of numbers, text or bytes.
-func (p *Placement) Riders(r Range, rows int, own []vindex.KeyRange) []Rider {
-	out := make([]Rider, len(own))
+// KeyRangeChecks returns one check per key range for a chunk with about the given number of rows. The checks are zero unless the sharding key is a single integer, character or binary column.
+func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRange) []KeyRangeCheck {
+	out := make([]KeyRangeCheck, len(keyRanges))
 	c := &p.table.Columns[p.columns[0]]
-	switch width, closed := p.table.Width(r); {
+	switch width, bounded := p.table.Width(r); {
 	case len(p.columns) > 1:
-	case closed && p.columns[0] == p.table.key[0] && !c.zeros && width <= chartSpread*uint64(rows) && len(own) <= mostCharted:
-		after, _ := p.table.number(r.After)
-		for i, chart := range p.charts(after, int(width), own) {
-			out[i] = Rider{"BIT_AND(ASCII(SUBSTRING(_binary'" + string(chart) + "', " + p.names()[0] + " - (" + strconv.FormatInt(after, 10) + "), 1))) & 1",
-				func(answer []byte, _ uint64) bool { return string(answer) == "1" }}
+	case bounded && p.columns[0] == p.table.key[0] && !c.zerofill && width <= maxBitmapKeysPerRow*uint64(rows) && len(keyRanges) <= maxBitmapServers:
+		after, _ := p.table.integerKey(r.After)
+		for i, bitmap := range p.membershipBitmaps(after, int(width), keyRanges) {
+			out[i] = KeyRangeCheck{"BIT_AND(ASCII(SUBSTRING(_binary'" + string(bitmap) + "', " + p.expressions()[0] + " - (" + strconv.FormatInt(after, 10) + "), 1))) & 1",
+				func(result []byte, _ uint64) bool { return string(result) == "1" }}
 		}
-	case c.integer(), c.class() == text, c.class() == octets:
-		listed := p.names()[0]
-		if !c.integer() {
+	case c.isInteger(), c.class() == classText, c.class() == classBinary:
+		listed := p.expressions()[0]
+		if !c.isInteger() {
 			listed = "HEX(" + listed + ")"
 		}
-		for i := range own { // each value ends with its comma, so that one which was cut off does not count
-			out[i] = Rider{"GROUP_CONCAT(" + listed + ", ',' SEPARATOR '')", func(list []byte, n uint64) bool { return p.within(list, n, own[i]) }}
+		for i := range keyRanges { // a comma terminates each value, to detect truncation
+			out[i] = KeyRangeCheck{"GROUP_CONCAT(" + listed + ", ',' SEPARATOR '')", func(list []byte, n uint64) bool { return p.allInRange(list, n, keyRanges[i]) }}
 		}
 	}
 	return out
 }
 
-// charts say of each of so many whole numbers behind one whether a row with it belongs into a key range, by the digits 1 and 0: a server looks its rows up there with half
-// the work of listing them.
-func (p *Placement) charts(after int64, width int, own []vindex.KeyRange) [][]byte {
-	out := make([][]byte, len(own))
+// membershipBitmaps returns a string of 1s and 0s for each key range. It marks which of the width integers following after map into that range. Looking rows up in it costs the server half as much as listing them.
+func (p *Placement) membershipBitmaps(after int64, width int, keyRanges []vindex.KeyRange) [][]byte {
+	out := make([][]byte, len(keyRanges))
 	for i := range out {
 		out[i] = bytes.Repeat([]byte{'0'}, width)
 	}
 	scratch, row := make([]byte, 64), [][]byte{nil}
 	for n := range width {
 		row[0] = strconv.AppendInt(row[0][:0], after+1+int64(n), 10)
-		id, ok, err := p.id(row, scratch)
-		for i := range own {
-			if ok && err == nil && own[i].Contains(id) {
+		id, ok, err := p.keyspaceID(row, scratch)
+		for i := range keyRanges {
+			if ok && err == nil && keyRanges[i].Contains(id) {
 				out[i][n] = '1'
 			}
 		}
@@ -72,18 +69,18 @@ func (p *Placement) charts(after int64, width int, own []vindex.KeyRange) [][]by
 	return out
 }
 
-// within says that a list has n rows, which all belong into a key range. It may lack some: those with NULL, and what is beyond the length that servers allow.
-func (p *Placement) within(list []byte, n uint64, own vindex.KeyRange) bool {
-	scratch, row, plain := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].integer()
+// allInRange reports whether list holds n values that all map into keyRange. The list can be short, because GROUP_CONCAT omits NULLs and truncates long results.
+func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) bool {
+	scratch, row, isInteger := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].isInteger()
 	for ; n > 0; n-- {
-		v, rest, whole := bytes.Cut(list, []byte(","))
+		v, rest, complete := bytes.Cut(list, []byte(","))
 		var err error
-		if list = rest; plain {
+		if list = rest; isInteger {
 			row[0] = v
 		} else if row[0], err = hex.AppendDecode(row[0][:0], v); err != nil {
 			return false
 		}
-		if id, ok, err := p.id(row, scratch); !whole || err != nil || !ok || !own.Contains(id) {
+		if id, ok, err := p.keyspaceID(row, scratch); !complete || err != nil || !ok || !keyRange.Contains(id) {
 			return false
 		}
 	}

@@ -8,75 +8,73 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Fold is how a server makes 64 bits of the hexadecimal digits of a row's hash.
+// Fold is the method by which the server reduces the hexadecimal hash of a row to 64 bits.
 type Fold uint8
 
-// The folds. Servers turn digits into a number with as much work as it takes them to read the row; the others are ways around that.
+// Fold methods. Converting hex digits to a number costs the server as much as reading the row. FoldBytes and FoldCRC avoid the conversion.
 const (
-	// FoldNumber takes the first 16 digits for a number, which every server can.
+	// FoldNumber converts the first 16 digits to a number. All servers support it.
 	FoldNumber Fold = iota
-	// FoldBytes comes to the same result. It needs flavor.BitwiseBytes.
+	// FoldBytes gives the same result as FoldNumber. It requires flavor.BitwiseBytes.
 	FoldBytes
-	// FoldCRC takes the CRC-32 and the CRC-32C of all digits, which is another result. It needs flavor.CRC32C.
+	// FoldCRC combines the CRC-32 and CRC-32C of all digits, which gives a different result. It requires flavor.CRC32C.
 	FoldCRC
 )
 
-// Sum counts the rows of a range and adds up the digests of what is in them, in any order: one row of both, as decimal numbers, and then the answer to the rider, if that is one. Digests of parts add
-// up too, by exclusive or, so that tables which are cut differently can be compared. Without a key the same row may be there twice, so they are added up as numbers.
-func (t *Table) Sum(r Range, fold Fold, rider Rider) string {
-	digest := t.digest()
+// ChecksumSQL returns a query for the row count and an order-independent checksum of a range. The result is one row with both as decimal numbers, followed by the result of check, if any. Checksums combine by XOR, so tables that are sharded differently can be compared. A table without a key can contain duplicate rows, so its row digests are added instead.
+func (t *Table) ChecksumSQL(r Range, fold Fold, check KeyRangeCheck) string {
+	digest := t.digestExpr()
 	if fold == FoldCRC {
-		// The variable spares a second hash. Servers don't promise to set it before they read it. One that did not would find equal rows different, which are then compared one by one, or
-		// have the first 32 bits only.
-		digest = "CRC32(@row_hash := " + t.hash() + ") << 32 | CRC32C(@row_hash)"
+		// The user variable avoids hashing twice. Servers do not guarantee that it is set before it is read. If it were not, either equal chunks would appear different and be compared row by row, or only the first 32 bits would be effective.
+		digest = "CRC32(@row_hash := " + t.hashExpr() + ") << 32 | CRC32C(@row_hash)"
 	}
 	total := "BIT_XOR(" + digest + ")"
 	switch {
-	case !t.Walkable():
+	case !t.HasKey():
 		total = "SUM(" + digest + ")"
 	case fold == FoldBytes:
-		total = leading("HEX(BIT_XOR(UNHEX(" + t.hash() + ")))")
+		total = leading64BitsExpr("HEX(BIT_XOR(UNHEX(" + t.hashExpr() + ")))")
 	}
 	columns := "COUNT(*), COALESCE(" + total + ", 0)"
-	if rider.column != "" {
-		columns += ", " + rider.column
+	if check.column != "" {
+		columns += ", " + check.column
 	}
 	return "SELECT " + columns + t.from() + t.where(r)
 }
 
-// Rows reads, of each row of a range, what PlaceOf takes, and the digest.
-func (t *Table) Rows(r Range) string {
-	return "SELECT " + t.keySelect() + ", " + t.digest() + t.from() + t.where(r)
+// RowDigestsSQL returns a query for the key (see KeyOf) and the digest of each row in a range.
+func (t *Table) RowDigestsSQL(r Range) string {
+	return "SELECT " + t.keySelect() + ", " + t.digestExpr() + t.from() + t.where(r)
 }
 
-// RowsAt is Rows for the rows at some places, at least one.
-func (t *Table) RowsAt(at ...Place) string { return t.Rows(Range{}) + t.whereAt(at) }
+// RowDigestsAtSQL is like RowDigestsSQL for the given keys. At least one key is required.
+func (t *Table) RowDigestsAtSQL(at ...Key) string { return t.RowDigestsSQL(Range{}) + t.whereKeys(at) }
 
-// WithoutFractions returns the table for a comparison with a server that writes the number 1.0 of a JSON document as 1: digests leave out each .0
-// that stands before a comma, a closing bracket or the end, in the document's strings too, which such a server can't tell from the rest.
+// WithoutFractions returns a copy of t for comparison with a server that prints the JSON number 1.0 as 1. Its digests omit every ".0" before a comma, a closing bracket or the end of the document. This includes JSON strings, which such a server cannot treat separately.
 func (t *Table) WithoutFractions() *Table {
 	out := *t
 	out.Columns = slices.Clone(t.Columns)
 	for i := range out.Columns {
-		out.Columns[i].whole = out.Columns[i].class() == document
+		out.Columns[i].stripFractions = out.Columns[i].class() == classJSON
 	}
 	return &out
 }
 
-// digest is a number of 64 bits that says what is in a row.
-func (t *Table) digest() string { return leading(t.hash()) }
+// digestExpr returns an expression for the 64-bit digest of a row.
+func (t *Table) digestExpr() string { return leading64BitsExpr(t.hashExpr()) }
 
-// leading is the number that the first 16 of some hexadecimal digits are.
-func leading(hex string) string { return "CAST(CONV(LEFT(" + hex + ", 16), 16, 10) AS UNSIGNED)" }
+// leading64BitsExpr returns an expression that converts the first 16 digits of hex to a number.
+func leading64BitsExpr(hex string) string {
+	return "CAST(CONV(LEFT(" + hex + ", 16), 16, 10) AS UNSIGNED)"
+}
 
-// hash is the SHA-2 of a row, in hexadecimal digits, which every server has (MySQL has had no MD5 since 9.6), and costs
-// less than two CRC-32 of the same row. Generated columns are left out: each server computes them.
-func (t *Table) hash() string {
-	var values, lengths, missing []string
-	// Bytes cost a copy of each value, which is needed only where texts are in several character sets.
-	alike := !slices.ContainsFunc(t.Columns, func(c Column) bool { return c.Charset != "" && c.Charset != "utf8mb4" })
+// hashExpr returns an expression for the hexadecimal SHA-256 of a row. All servers have SHA2 (MySQL 9.6 removed MD5), and it is cheaper than two CRC-32 passes over the row. Generated columns are omitted, because each server computes them.
+func (t *Table) hashExpr() string {
+	var values, lengths, nullFlags []string
+	// Casting to binary copies each value, so do it only if character sets are mixed.
+	allUTF8 := !slices.ContainsFunc(t.Columns, func(c Column) bool { return c.Charset != "" && c.Charset != "utf8mb4" })
 	separator := "x'1F'"
-	if alike {
+	if allUTF8 {
 		separator = "_utf8mb4 " + separator
 	}
 	for i := range t.Columns {
@@ -85,46 +83,46 @@ func (t *Table) hash() string {
 			continue
 		}
 		if c.Nullable {
-			missing = append(missing, "ISNULL("+value.Ident(c.Name)+")")
+			nullFlags = append(nullFlags, "ISNULL("+value.Ident(c.Name)+")")
 		}
-		if !c.long() && (c.class() == text || c.class() == octets || c.members() > 0) {
+		if !c.isLOB() && (c.class() == classText || c.class() == classBinary || c.memberCount() > 0) {
 			lengths = append(lengths, "LENGTH("+value.Ident(c.Name)+")")
 		}
-		values = append(values, c.comparable(alike))
-		if c.members() > 0 && strings.Contains(c.Type, "''") { // a member without a name looks like none
+		values = append(values, c.comparableExpr(allUTF8))
+		if c.memberCount() > 0 && strings.Contains(c.Type, "''") { // an empty member name looks like no member
 			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
 		}
 	}
-	// Strings may have the separator in them. The length of one of them follows from those of the others.
+	// Strings can contain the separator, so include their lengths. One length is implied by the others.
 	values = append(values, lengths[min(1, len(lengths)):]...)
-	// Without these a NULL could not be told from a column less: CONCAT_WS leaves it out.
-	if len(missing) > 0 {
-		values = append(values, "CONCAT("+strings.Join(missing, ", ")+")")
+	// CONCAT_WS skips NULLs, so record which columns are NULL.
+	if len(nullFlags) > 0 {
+		values = append(values, "CONCAT("+strings.Join(nullFlags, ", ")+")")
 	}
 	return "SHA2(CONCAT_WS(" + separator + ", " + strings.Join(values, ", ") + "), 256)"
 }
 
-// comparable is an expression that is equal for equal values only, but see WithoutFractions. alike says that all texts are in the character set of the session.
-func (c *Column) comparable(alike bool) string {
-	if c.long() {
-		return "SHA2(" + c.plain(alike) + ", 256)"
+// comparableExpr returns an expression that is equal only for equal values (but see WithoutFractions). allUTF8 means that all strings use the session's character set.
+func (c *Column) comparableExpr(allUTF8 bool) string {
+	if c.isLOB() {
+		return "SHA2(" + c.stringExpr(allUTF8) + ", 256)"
 	}
-	return c.plain(alike)
+	return c.stringExpr(allUTF8)
 }
 
-// plain is the column as something that text functions take.
-func (c *Column) plain(alike bool) string {
+// stringExpr returns the column in a form that string functions accept.
+func (c *Column) stringExpr(allUTF8 bool) string {
 	name := value.Ident(c.Name)
 	switch {
-	case c.whole:
+	case c.stripFractions:
 		return "REPLACE(REPLACE(REPLACE(CONCAT(" + name + ", ','), '.0,', ','), '.0]', ']'), '.0}', '}')"
-	case c.class() == shape:
+	case c.class() == classSpatial:
 		return "HEX(" + name + ")"
-	case c.base() == "float": // as text it has six digits; + 0 would make 0 of -0
+	case c.baseType() == "float": // FLOAT prints only six digits; + 0 would turn -0 into 0
 		return "(" + name + " * 1e0)"
-	case c.base() == "bit":
+	case c.baseType() == "bit":
 		return "(" + name + " + 0)"
-	case c.Charset != "" && !alike: // strings of different character sets or collations can't be put together; bytes can
+	case c.Charset != "" && !allUTF8: // avoid an illegal mix of collations
 		return "CAST(" + name + " AS BINARY)"
 	}
 	return name

@@ -1,8 +1,6 @@
-// Package move knows the tables whose rows are to be moved or compared: by which columns their rows are told apart and gone through in
-// order, and the statements that do it on servers of both families.
+// Package move describes tables whose rows are moved or compared, and builds the SQL for this on MySQL and MariaDB. It chooses the key by which rows are identified and scanned. It also builds the statements that track streams and block writes during a cutover.
 //
-// It runs no statement and reads no definition by itself (move/diff does), and it does not decide which rows belong where. What it
-// writes is for sessions that Session has prepared.
+// The package executes no SQL; package diff loads the table definitions. Run the statements in sessions initialized with SessionSQL.
 package move
 
 import (
@@ -16,10 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Session are the statements that prepare a session for those of this package: values come as they are stored, in their own character sets, and
-// times in UTC, also dates that no calendar has.
-func Session() []string {
-	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', sql_quote_show_create = 1, group_concat_max_len = " + itoa(listBytes)}
+// SessionSQL returns the statements that initialize a session for this package. Strings are returned in their stored character sets, times are in UTC, and invalid dates are allowed.
+func SessionSQL() []string {
+	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', sql_quote_show_create = 1, group_concat_max_len = " + itoa(groupConcatMaxLen)}
 }
 
 // Column is a column as information_schema.COLUMNS describes it.
@@ -29,59 +26,58 @@ type Column struct {
 	// Charset is CHARACTER_SET_NAME and Collation COLLATION_NAME, "" if that is NULL.
 	Charset, Collation string
 	Nullable           bool
-	// Generated columns are computed by each server for itself.
+	// Generated is true for generated columns, which each server computes itself.
 	Generated bool
-	// kind, zeros and taken, which is what vindexes take its values for, are known once the column is one of a table.
-	kind  class
-	zeros bool
-	taken vindex.ValueKind
-	// whole says that a document is compared without the .0 of its numbers.
-	whole bool
+	// kind, zerofill and vindexValueKind are derived from Type by NewTable.
+	kind            typeClass
+	zerofill        bool
+	vindexValueKind vindex.ValueKind
+	// stripFractions is true if JSON numbers are compared without a trailing ".0".
+	stripFractions bool
 }
 
 // Index is a key as information_schema.STATISTICS describes it.
 type Index struct {
 	Name   string
 	Unique bool
-	// Hidden says that the server keeps it, and what it demands, but uses it for no statement.
-	Hidden bool
-	// Hashed says that the server keeps hashes of the values, as MariaDB does for a unique key that is too long for an index. It has no order.
+	// Invisible is true if the server maintains and enforces the index but does not use it for queries.
+	Invisible bool
+	// Hashed is true if the index stores hashes of the values, as MariaDB does for long unique keys. Such an index is unordered.
 	Hashed bool
-	Parts  []Part
+	Parts  []IndexPart
 }
 
-// Part is a column of a key.
-type Part struct {
+// IndexPart is a column of an index.
+type IndexPart struct {
 	Column string
-	// Prefix says that only the beginning of the column is in the key.
+	// Prefix is true if only a prefix of the column is indexed.
 	Prefix bool
-	// Descending says that the key has the greatest value first.
+	// Descending is true for a DESC key part.
 	Descending bool
 }
 
-// Table is what is known about a table. It does not change.
+// Table describes a table. It is immutable.
 type Table struct {
 	Database, Name string
 	Columns        []Column
-	// index is the key by which rows are told apart, "" if there is none, and key the places of its columns.
+	// index names the index that identifies rows, or is "". key holds the positions of its columns.
 	index string
 	key   []int
-	// written are the places of the columns that are not generated.
-	written []int
-	// filed says that the rows which are read are made for LOAD DATA.
-	filed bool
-	// home are the places of the columns that tell from which of several sources a row is; nil if there is one.
-	home []int
-	// others are its other unique keys.
-	others uniques
-	// descending is what Descending says.
+	// writable holds the positions of the columns that are not generated.
+	writable []int
+	// useLoadData is true if copied rows are encoded for LOAD DATA.
+	useLoadData bool
+	// shardKey holds the positions of the columns that determine a row's source shard. It is nil for a single source.
+	shardKey []int
+	// secondary describes the other unique keys.
+	secondary uniqueKeys
+	// descending is the bitmap that Descending returns.
 	descending uint64
-	// canEdit and mustEdit are what editable says.
+	// canEdit and mustEdit cache the results of editableColumns.
 	canEdit, mustEdit uint64
 }
 
-// NewTable finds the key by which the rows of a table are told apart: the primary key, or the unique key with the fewest columns of which none can be
-// NULL, cut off, or a floating-point number. There may be none: see Walkable.
+// NewTable creates a Table and chooses the key that identifies its rows. It prefers the primary key, then the unique key with the fewest columns. Keys with nullable, prefix or floating-point columns do not qualify, so there may be none (see HasKey).
 func NewTable(database, name string, columns []Column, indexes []Index) (*Table, error) {
 	if len(columns) == 0 {
 		return nil, fmt.Errorf("table %s.%s has no columns", database, name)
@@ -89,107 +85,106 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 	t := &Table{Database: database, Name: name, Columns: slices.Clone(columns)}
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		c.kind, c.zeros = c.classOf(), strings.Contains(strings.ToLower(c.Type), "zerofill")
-		c.taken = c.vindexKind()
+		c.kind, c.zerofill = c.classOf(), strings.Contains(strings.ToLower(c.Type), "zerofill")
+		c.vindexValueKind = c.vindexKind()
 		if !c.Generated {
-			t.written = append(t.written, i)
+			t.writable = append(t.writable, i)
 		}
 	}
 	for _, x := range indexes {
-		key, ok := t.keyOf(x)
+		key, ok := t.usableKey(x)
 		if !ok || t.index == "PRIMARY" || t.key != nil && x.Name != "PRIMARY" && len(key) >= len(t.key) {
 			continue
 		}
 		t.index, t.key, t.descending = x.Name, key, 0
-		ascends := slices.ContainsFunc(x.Parts, func(p Part) bool { return !p.Descending })
+		ascends := slices.ContainsFunc(x.Parts, func(p IndexPart) bool { return !p.Descending })
 		for i, p := range x.Parts {
 			if p.Descending && ascends {
 				t.descending |= 1 << i
 			}
 		}
 	}
-	t.others = t.uniquesOf(indexes)
-	t.canEdit, t.mustEdit = t.editable()
+	t.secondary = t.secondaryKeys(indexes)
+	t.canEdit, t.mustEdit = t.editableColumns()
 	return t, nil
 }
 
-// Like says that another table has the same columns and key, but for collations, of which each family and release has its own.
-func (t *Table) Like(other *Table) bool {
+// SameSchema reports whether other has the same columns and key. It ignores collations, which differ between flavors and versions.
+func (t *Table) SameSchema(other *Table) bool {
 	return slices.Equal(t.key, other.key) && slices.EqualFunc(t.Columns, other.Columns, func(a, b Column) bool {
 		a.Collation = b.Collation
 		return a == b
 	})
 }
 
-// column is the place of a column, -1 if there is none of that name.
-func (t *Table) column(name string) int {
+// columnIndex returns the position of the named column, or -1.
+func (t *Table) columnIndex(name string) int {
 	return slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, name) })
 }
 
-// keyOf returns the places of an index's columns, and whether rows can be told apart and ordered by them.
-func (t *Table) keyOf(x Index) (places []int, ok bool) {
-	if !x.Unique || x.Hidden || x.Hashed || len(x.Parts) == 0 {
+// usableKey returns the column positions of an index and reports whether it can identify and order rows.
+func (t *Table) usableKey(x Index) (columns []int, ok bool) {
+	if !x.Unique || x.Invisible || x.Hashed || len(x.Parts) == 0 {
 		return nil, false
 	}
 	for _, p := range x.Parts {
-		i := t.column(p.Column)
-		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == inexact || t.Columns[i].class() == shape {
+		i := t.columnIndex(p.Column)
+		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == classFloat || t.Columns[i].class() == classSpatial {
 			return nil, false
 		}
-		places = append(places, i)
+		columns = append(columns, i)
 	}
-	return places, true
+	return columns, true
 }
 
-// Walkable says whether the rows can be told apart. If not they can be compared only all at once.
-func (t *Table) Walkable() bool { return t.key != nil }
+// HasKey reports whether the table has a key that identifies its rows. A table without one can only be compared as a whole.
+func (t *Table) HasKey() bool { return t.key != nil }
 
-// Copyable says whether the rows can be told apart by what is written of them, which a key of generated columns does not allow.
+// Copyable reports whether the table has a key without generated columns, so that the written values identify a row.
 func (t *Table) Copyable() bool {
-	return t.Walkable() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
+	return t.HasKey() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
 }
 
-// counted says that the key is one whole number.
-func (t *Table) counted() bool { return len(t.key) == 1 && t.Columns[t.key[0]].integer() }
+// hasIntegerKey reports whether the key is a single integer column.
+func (t *Table) hasIntegerKey() bool { return len(t.key) == 1 && t.Columns[t.key[0]].isInteger() }
 
-// Bulky says that a value may have more than 64 KB.
-func (t *Table) Bulky() bool {
-	return slices.ContainsFunc(t.written, func(at int) bool {
+// HasLargeValues reports whether a value can exceed 64 KB.
+func (t *Table) HasLargeValues() bool {
+	return slices.ContainsFunc(t.writable, func(at int) bool {
 		c := &t.Columns[at]
-		return c.long() && c.base() != "text" && c.base() != "blob"
+		return c.isLOB() && c.baseType() != "text" && c.baseType() != "blob"
 	})
 }
 
-// Shared returns the table for a target that gets rows of it from several sources. columns, those that place a row, tell whose a row is: it may have left one source for
-// another under the same key, and what is heard of it from the old one, perhaps later, does not concern it any more.
-func (t *Table) Shared(columns []string) *Table {
-	out, several := *t, len(t.others.keys) > 0
+// MultiSource returns the table for a target that merges rows from several sources. columns are the sharding columns, which determine the source that owns a row. A row can move between sources and keep its key. Changes that arrive late from its old source must then not affect it.
+func (t *Table) MultiSource(columns []string) *Table {
+	out, canConflict := *t, len(t.secondary.keys) > 0
 	for i, c := range t.Columns {
-		if !c.Generated && c.class() != shape && slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(c.Name, name) }) {
-			out.home, several = append(out.home, i), several || c.class() == text || !slices.Contains(t.key, i)
+		if !c.Generated && c.class() != classSpatial && slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(c.Name, name) }) {
+			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class() == classText || !slices.Contains(t.key, i)
 		}
 	}
-	if !several { // no row stands in the way of one from another source
+	if !canConflict { // rows from different sources cannot conflict
 		return t
 	}
 	return &out
 }
 
-func (t *Table) unshared() *Table {
+func (t *Table) singleSource() *Table {
 	out := *t
-	out.home = nil
+	out.shardKey = nil
 	return &out
 }
 
-// As returns the same table under another name in another database; "" is its own.
-func (t *Table) As(database, name string) *Table {
+// WithName returns a copy of t with another database and name. An empty argument keeps the current value.
+func (t *Table) WithName(database, name string) *Table {
 	out := *t
 	out.Database, out.Name = cmp.Or(database, t.Database), cmp.Or(name, t.Name)
 	return &out
 }
 
-// Key returns the names of the columns by which rows are told apart.
-func (t *Table) Key() []string {
+// KeyColumns returns the names of the columns that identify a row.
+func (t *Table) KeyColumns() []string {
 	out := make([]string, len(t.key))
 	for i, at := range t.key {
 		out[i] = t.Columns[at].Name
@@ -197,25 +192,25 @@ func (t *Table) Key() []string {
 	return out
 }
 
-// quotedKey are the names of the key's columns for statements.
+// quotedKey returns the quoted names of the key columns.
 func (t *Table) quotedKey() []string {
-	out := t.Key()
+	out := t.KeyColumns()
 	for i, n := range out {
 		out[i] = value.Ident(n)
 	}
 	return out
 }
 
-// hashPrefix begins the name of the column in which MariaDB keeps the hashes of a Hashed key. Such columns stand behind all others, and only replication streams have them.
+// hashPrefix is the name prefix of the hidden columns in which MariaDB stores the hashes of Hashed keys. They follow all other columns and appear only in the binlog.
 const hashPrefix = "DB_ROW_HASH_"
 
-// Define is event.Table.Define with this table's columns.
+// Define calls event.Table.Define with this table's columns.
 func (t *Table) Define(logged *event.Table) error {
 	var all []event.Definition
 	for _, c := range t.Columns {
 		all = append(all, event.Definition{Name: c.Name, Type: c.Type, Charset: c.Charset})
 	}
-	if t.fits(logged) {
+	if t.matchesColumnCount(logged) {
 		for _, c := range logged.Columns[len(all):] {
 			all = append(all, event.Definition{Name: hashPrefix + strings.TrimPrefix(c.Name, hashPrefix), Type: "bigint unsigned"})
 		}
@@ -223,49 +218,49 @@ func (t *Table) Define(logged *event.Table) error {
 	return logged.Define(all)
 }
 
-// fits says whether a replication stream has as many columns as the table, besides those of hashes. Where it names them they need not be those of this table's keys: that may be described by a target.
-func (t *Table) fits(logged *event.Table) bool {
-	more := len(logged.Columns) - len(t.Columns)
-	return more == 0 || more == t.others.hashed || more > 0 && t.Internal(logged.Columns[len(t.Columns)].Name)
+// matchesColumnCount reports whether a binlog table map has as many columns as t, ignoring hash columns. Hash columns that the binlog names need not match the keys of t, because t may have been loaded from a target.
+func (t *Table) matchesColumnCount(logged *event.Table) bool {
+	extra := len(logged.Columns) - len(t.Columns)
+	return extra == 0 || extra == t.secondary.hashed || extra > 0 && t.IsInternalColumn(logged.Columns[len(t.Columns)].Name)
 }
 
-// Internal says that a column of a replication stream is the server's own, and none of the table. That may be nil if it is gone.
-func (t *Table) Internal(column string) bool {
-	return strings.HasPrefix(column, hashPrefix) && (t == nil || t.column(column) < 0)
+// IsInternalColumn reports whether a binlog column is a hidden column of the server. t may be nil if the table was dropped.
+func (t *Table) IsInternalColumn(column string) bool {
+	return strings.HasPrefix(column, hashPrefix) && (t == nil || t.columnIndex(column) < 0)
 }
 
-// String is the table's name for statements.
+// String returns the quoted, qualified table name.
 func (t *Table) String() string { return value.Ident(t.Database) + "." + value.Ident(t.Name) }
 
-// class is how a column's values are read and written.
-type class int
+// typeClass groups column types by how their values are read and written.
+type typeClass int
 
 const (
-	unset    class = iota
-	number         // its text is a literal
-	inexact        // FLOAT, whose text has too few digits, and DOUBLE
-	folded         // ENUM, SET and BIT: a number inside
-	text           // characters in a character set
-	octets         // bytes
-	quoted         // times, and MariaDB's UUID and addresses: the text in quotes
-	document       // JSON of MySQL, which has no character set in information_schema
-	shape          // geometries and vectors: bytes that text functions refuse
+	classUnset   typeClass = iota
+	classNumber            // the text form is a valid literal
+	classFloat             // FLOAT, whose text form loses digits, and DOUBLE
+	classOrdinal           // ENUM, SET and BIT, which are stored as numbers
+	classText              // character strings
+	classBinary            // binary strings
+	classQuoted            // temporal types and MariaDB's UUID and INET types
+	classJSON              // MySQL's JSON, which has no character set in information_schema
+	classSpatial           // geometries and vectors, which string functions reject
 )
 
-// classes are those of the types that are not quoted; see Column.class.
-var classes = map[string]class{
-	"tinyint": number, "smallint": number, "mediumint": number, "int": number, "bigint": number, "decimal": number, "year": number,
-	"float": inexact, "double": inexact,
-	"enum": folded, "set": folded, "bit": folded,
-	"char": text, "varchar": text, "tinytext": text, "text": text, "mediumtext": text, "longtext": text,
-	"binary": octets, "varbinary": octets, "tinyblob": octets, "blob": octets, "mediumblob": octets, "longblob": octets,
-	"json":     document,
-	"geometry": shape, "point": shape, "linestring": shape, "polygon": shape, "multipoint": shape, "multilinestring": shape, "multipolygon": shape,
-	"geometrycollection": shape, "geomcollection": shape, "vector": shape,
+// typeClasses maps type names to classes. Unlisted types are classQuoted.
+var typeClasses = map[string]typeClass{
+	"tinyint": classNumber, "smallint": classNumber, "mediumint": classNumber, "int": classNumber, "bigint": classNumber, "decimal": classNumber, "year": classNumber,
+	"float": classFloat, "double": classFloat,
+	"enum": classOrdinal, "set": classOrdinal, "bit": classOrdinal,
+	"char": classText, "varchar": classText, "tinytext": classText, "text": classText, "mediumtext": classText, "longtext": classText,
+	"binary": classBinary, "varbinary": classBinary, "tinyblob": classBinary, "blob": classBinary, "mediumblob": classBinary, "longblob": classBinary,
+	"json":     classJSON,
+	"geometry": classSpatial, "point": classSpatial, "linestring": classSpatial, "polygon": classSpatial, "multipoint": classSpatial, "multilinestring": classSpatial, "multipolygon": classSpatial,
+	"geometrycollection": classSpatial, "geomcollection": classSpatial, "vector": classSpatial,
 }
 
-// base is the type's name without what stands behind it.
-func (c *Column) base() string {
+// baseType returns the type name without length or attributes.
+func (c *Column) baseType() string {
 	t := strings.ToLower(c.Type)
 	if i := strings.IndexAny(t, "( "); i >= 0 {
 		t = t[:i]
@@ -273,28 +268,30 @@ func (c *Column) base() string {
 	return t
 }
 
-// integer says that the values are whole numbers, and not years.
-func (c *Column) integer() bool { return c.class() == number && strings.HasSuffix(c.base(), "int") }
+// isInteger reports whether the column has an integer type. YEAR does not count.
+func (c *Column) isInteger() bool {
+	return c.class() == classNumber && strings.HasSuffix(c.baseType(), "int")
+}
 
-func (c *Column) class() class {
-	if c.kind != unset {
+func (c *Column) class() typeClass {
+	if c.kind != classUnset {
 		return c.kind
 	}
 	return c.classOf()
 }
 
-func (c *Column) classOf() class {
-	if k, ok := classes[c.base()]; ok {
+func (c *Column) classOf() typeClass {
+	if k, ok := typeClasses[c.baseType()]; ok {
 		return k
 	}
-	return quoted
+	return classQuoted
 }
 
-// long says that values may be so long that a row of them, as one string, would exceed what a server allows for strings.
-func (c *Column) long() bool {
-	switch c.base() {
+// isLOB reports whether values can be so long that a concatenated row would exceed the server's limit for strings.
+func (c *Column) isLOB() bool {
+	switch c.baseType() {
 	case "mediumtext", "longtext", "mediumblob", "longblob", "json", "text", "blob", "vector":
 		return true
 	}
-	return c.class() == shape
+	return c.class() == classSpatial
 }

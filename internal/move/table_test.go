@@ -11,13 +11,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write testdata/statements.golden anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate testdata/statements.golden")
 
 func index(name string, parts ...string) move.Index {
 	x := move.Index{Name: name, Unique: true}
 	for _, p := range parts {
 		column, cut := strings.CutSuffix(p, "(5)")
-		x.Parts = append(x.Parts, move.Part{Column: column, Prefix: cut})
+		x.Parts = append(x.Parts, move.IndexPart{Column: column, Prefix: cut})
 	}
 	return x
 }
@@ -37,8 +37,8 @@ func table(t *testing.T, indexes ...move.Index) *move.Table {
 	return out
 }
 
-// TestKey: rows are told apart by the primary key, or else by the shortest unique key that can do it.
-func TestKey(t *testing.T) {
+// TestKeySelection checks that the primary key is preferred, followed by the shortest usable unique key.
+func TestKeySelection(t *testing.T) {
 	for _, c := range []struct {
 		indexes []move.Index
 		want    string
@@ -49,34 +49,34 @@ func TestKey(t *testing.T) {
 		{[]move.Index{index("PRIMARY", "word", "id"), index("z", "id")}, "word id"},
 		{[]move.Index{index("a", "word", "raw"), index("b", "ID"), index("c", "raw")}, "id"},
 		{[]move.Index{index("null", "maybe"), index("cut", "word(5)"), index("inexact", "ratio"), index("unknown", "gone")}, ""},
-		{[]move.Index{{Name: "plain", Parts: []move.Part{{Column: "id"}}}}, ""},
+		{[]move.Index{{Name: "plain", Parts: []move.IndexPart{{Column: "id"}}}}, ""},
 	} {
 		got := table(t, c.indexes...)
-		if key := strings.Join(got.Key(), " "); key != c.want || got.Walkable() != (c.want != "") {
+		if key := strings.Join(got.KeyColumns(), " "); key != c.want || got.HasKey() != (c.want != "") {
 			t.Errorf("%+v: key %q, want %q", c.indexes, key, c.want)
 		}
 	}
 	if _, err := move.NewTable("shop", "none", nil, nil); err == nil {
-		t.Error("a table without columns was taken")
+		t.Error("a table without columns was accepted")
 	}
 }
 
-// TestStatements compares the statements with testdata/statements.golden; test/verify runs them on servers.
+// TestStatements compares the statements with testdata/statements.golden. The end-to-end verify tests run them on real servers.
 func TestStatements(t *testing.T) {
 	var b strings.Builder
-	say := func(title, statement string) { b.WriteString("-- " + title + "\n" + statement + ";\n") }
-	for _, s := range move.Session() {
-		say("session", s)
+	add := func(title, statement string) { b.WriteString("-- " + title + "\n" + statement + ";\n") }
+	for _, s := range move.SessionSQL() {
+		add("session", s)
 	}
 	mixed := table(t, index("PRIMARY", "word", "size", "raw", "at"))
-	from := mixed.PlaceOf([][]byte{[]byte("it's"), []byte("2"), {0, 255}, []byte("2026-01-02 03:04:05.678"), nil})
-	say("next, from the beginning", mixed.Next(nil, 100))
-	say("next", mixed.Next(from, 1))
-	say("sum", mixed.Sum(move.Range{After: from, Upto: from}, move.FoldNumber, move.Rider{}))
-	say("sum of bytes", mixed.Sum(move.Range{}, move.FoldBytes, move.Rider{}))
-	say("sum of CRCs", mixed.Sum(move.Range{}, move.FoldCRC, move.Rider{}))
-	say("rows", mixed.Rows(move.Range{Upto: from}))
-	say("sum without a key", table(t).Sum(move.Range{}, move.FoldBytes, move.Rider{}))
+	from := mixed.KeyOf([][]byte{[]byte("it's"), []byte("2"), {0, 255}, []byte("2026-01-02 03:04:05.678"), nil})
+	add("next, from the beginning", mixed.ChunkEndSQL(nil, 100))
+	add("next", mixed.ChunkEndSQL(from, 1))
+	add("sum", mixed.ChecksumSQL(move.Range{After: from, Upto: from}, move.FoldNumber, move.KeyRangeCheck{}))
+	add("sum of bytes", mixed.ChecksumSQL(move.Range{}, move.FoldBytes, move.KeyRangeCheck{}))
+	add("sum of CRCs", mixed.ChecksumSQL(move.Range{}, move.FoldCRC, move.KeyRangeCheck{}))
+	add("rows", mixed.RowDigestsSQL(move.Range{Upto: from}))
+	add("sum without a key", table(t).ChecksumSQL(move.Range{}, move.FoldBytes, move.KeyRangeCheck{}))
 	v, err := vindex.New("xxhash", "v", nil, vindex.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -85,7 +85,7 @@ func TestStatements(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	say("placement", p.Rows(move.Range{After: from}))
+	add("placement", p.ValuesSQL(move.Range{After: from}))
 	const path = "testdata/statements.golden"
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(b.String()), 0o644); err != nil {
@@ -97,35 +97,35 @@ func TestStatements(t *testing.T) {
 	}
 }
 
-// TestPlacement: the keyspace id of a row is that of its values, and what cannot be told is an error.
+// TestPlacement checks that keyspace IDs are computed from row values and that invalid sharding columns are rejected.
 func TestPlacement(t *testing.T) {
-	made := table(t, index("PRIMARY", "id"))
+	tbl := table(t, index("PRIMARY", "id"))
 	hash, err := vindex.New("hash", "v", nil, vindex.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := made.Placement(hash, []string{"id"})
+	p, err := tbl.Placement(hash, []string{"id"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, ok, err := p.ID([][]byte{[]byte("7"), []byte("1")}, make([]byte, 16))
+	id, ok, err := p.KeyspaceID([][]byte{[]byte("7"), []byte("1")}, make([]byte, 16))
 	want, err2 := hash.(vindex.Functional).Map(vindex.Value{Kind: vindex.Uint, Raw: []byte("1")}, make([]byte, 16))
 	if err != nil || err2 != nil || !ok || !slices.Equal(id, want.ID) {
 		t.Errorf("%x (%v, %v), want %x (%v)", id, ok, err, want.ID, err2)
 	}
-	if _, ok, err := p.ID([][]byte{[]byte("7"), nil}, nil); ok || err != nil {
-		t.Errorf("NULL has a place (%v)", err)
+	if _, ok, err := p.KeyspaceID([][]byte{[]byte("7"), nil}, nil); ok || err != nil {
+		t.Errorf("NULL has a keyspace ID (%v)", err)
 	}
-	if _, err := made.Placement(hash, []string{"gone"}); err == nil {
-		t.Error("a column that is not there was taken")
+	if _, err := tbl.Placement(hash, []string{"gone"}); err == nil {
+		t.Error("an unknown column was accepted")
 	}
-	if _, err := made.Placement(hash, []string{"id", "word"}); err == nil {
-		t.Error("two columns were taken for a vindex of one")
+	if _, err := tbl.Placement(hash, []string{"id", "word"}); err == nil {
+		t.Error("two columns were accepted for a single-column vindex")
 	}
 }
 
-// TestOrderOfPlaces: a place that was kept is good for as long as the key stays, whatever becomes of other columns.
-func TestOrderOfPlaces(t *testing.T) {
+// TestKeyDigest checks that the digest changes with the key definition and not with other columns.
+func TestKeyDigest(t *testing.T) {
 	key := index("PRIMARY", "id", "size")
 	with := func(at int, kind string) *move.Table {
 		altered := slices.Clone(columns)
@@ -143,19 +143,19 @@ func TestOrderOfPlaces(t *testing.T) {
 		"another direction": table(t, descending), "members swapped": with(3, "enum('m','s')"),
 	} {
 		if now.KeyDigest() == was {
-			t.Errorf("with %s it is the same order", name)
+			t.Errorf("%s: key digest did not change", name)
 		}
 	}
 	if with(2, "bigint").KeyDigest() != was {
-		t.Error("a column outside the key has changed the order")
+		t.Error("a non-key column changed the key digest")
 	}
 }
 
-func TestLegible(t *testing.T) {
-	if got := (move.Place{"_latin1'\xe9\t'", "'é'"}).Legible(); got != `_latin1'\xE9\x09', 'é'` {
-		t.Errorf("it reads %q", got)
+func TestKeyPrintable(t *testing.T) {
+	if got := (move.Key{"_latin1'\xe9\t'", "'é'"}).Printable(); got != `_latin1'\xE9\x09', 'é'` {
+		t.Errorf("got %q", got)
 	}
-	if got := (move.Place{"1", strings.Repeat("é", 500), "2"}).Legible(); got != "1, "+strings.Repeat("é", 38)+"..."+strings.Repeat("é", 38)+", 2" {
-		t.Errorf("a long one reads %q", got)
+	if got := (move.Key{"1", strings.Repeat("é", 500), "2"}).Printable(); got != "1, "+strings.Repeat("é", 38)+"..."+strings.Repeat("é", 38)+", 2" {
+		t.Errorf("long key: got %q", got)
 	}
 }

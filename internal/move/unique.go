@@ -9,20 +9,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// uniques are the unique keys of a table besides the one by which its rows are told apart. By them rows stand in each other's way.
-type uniques struct {
-	// columns are the places of those of their columns whose values rows keep at hand, and keys has for each key which of these are its own. Parts that are cut off, computed or
-	// long are left out: more rows seem to be in each other's way then, and never fewer.
+// uniqueKeys describes the unique keys of a table other than the one that identifies its rows. Different rows can conflict on them.
+type uniqueKeys struct {
+	// columns holds the positions of the key columns whose values each Row tracks. keys holds, for each key, indexes into columns. Prefix, computed and LOB parts are omitted, which can report false conflicts but never misses one.
 	columns []int
 	keys    [][]int
-	// used has a bit for each column on which one of the keys may depend, by its place in the table.
+	// used is a bitmap of the columns on which one of the keys may depend.
 	used uint64
-	// hashed is how many of them are Hashed. Their values are not locked as those in an index are, so all rows count as being in each other's way.
+	// hashed is the number of Hashed keys. The server does not lock their values as it does index entries, so all rows are treated as conflicting.
 	hashed int
 }
 
-// uniquesOf finds them, once the table's own key is known.
-func (t *Table) uniquesOf(indexes []Index) (u uniques) {
+// secondaryKeys collects the other unique keys. t.index must already be set.
+func (t *Table) secondaryKeys(indexes []Index) (u uniqueKeys) {
 	for _, x := range indexes {
 		if !x.Unique || x.Name == t.index {
 			continue
@@ -32,12 +31,12 @@ func (t *Table) uniquesOf(indexes []Index) (u uniques) {
 		}
 		var key []int
 		for _, p := range x.Parts {
-			at := t.column(p.Column)
+			at := t.columnIndex(p.Column)
 			if at < 0 || t.Columns[at].Generated {
 				u.used = math.MaxUint64
 				continue
 			}
-			if u.used |= 1 << at; p.Prefix || x.Hashed || t.Columns[at].long() {
+			if u.used |= 1 << at; p.Prefix || x.Hashed || t.Columns[at].isLOB() {
 				continue
 			}
 			if !slices.Contains(u.columns, at) {
@@ -50,70 +49,72 @@ func (t *Table) uniquesOf(indexes []Index) (u uniques) {
 	return u
 }
 
-// A mark is the hash of a value of a unique key. Rows with the same mark may stand in each other's way.
+// A keyHash is the hash of a unique key value. Rows with the same hash may conflict.
 //
-// Which texts are equal only a server knows, so marks guess: see alike. A wrong guess costs time and no row, since of two sessions that write equal values one has to wait for the other.
-type mark uint64
+// Only the server knows which strings are equal under a collation, so the hash approximates this (see normalizeLiteral). A wrong guess costs time but loses no rows, because the server serializes sessions that write equal values.
+type keyHash uint64
 
-// marks appends those of a row: for its own key if that has text in it, and for each other key in which it has no NULL.
-func (t *Table) marks(dst []mark, key, unique Place) []mark {
-	if t.collated() {
-		dst = append(dst, markOf(len(t.others.keys), key))
+// appendKeyHashes appends the hashes for a row: one for its own key if that contains a string, and one for every other unique key without a NULL value.
+func (t *Table) appendKeyHashes(dst []keyHash, key, unique Key) []keyHash {
+	if t.hasCollatedKey() {
+		dst = append(dst, hashKey(len(t.secondary.keys), key))
 	}
-	if len(unique) < len(t.others.columns) { // a row of which only the place is known
+	if len(unique) < len(t.secondary.columns) { // only the key of the row is known
 		return dst
 	}
-	for n, parts := range t.others.keys {
+	for n, parts := range t.secondary.keys {
 		values := make([]string, len(parts))
 		for i, at := range parts {
 			values[i] = unique[at]
 		}
 		if !slices.Contains(values, "NULL") {
-			dst = append(dst, markOf(n, values))
+			dst = append(dst, hashKey(n, values))
 		}
 	}
 	return dst
 }
 
-// collated says that keys may be equal without having the same bytes.
-func (t *Table) collated() bool {
-	return slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class() == text })
+// hasCollatedKey reports whether key values with different bytes can be equal.
+func (t *Table) hasCollatedKey() bool {
+	return slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].class() == classText })
 }
 
-// markOf is the mark of some literals in the nth key.
-func markOf(n int, literals []string) mark {
+// hashKey hashes a value of the nth key.
+func hashKey(n int, literals []string) keyHash {
 	h := fnv.New64a()
 	for _, l := range literals {
-		_, _ = h.Write(append([]byte(alike(l)), 0)) // it never fails
+		_, _ = h.Write(append([]byte(normalizeLiteral(l)), 0)) // never fails
 	}
-	return mark(h.Sum64() + uint64(n))
+	return keyHash(h.Sum64() + uint64(n))
 }
 
-// alike makes the same of literals that the usual collations take for equal: they differ in case, or in spaces at their ends.
-func alike(literal string) string { return strings.ToLower(strings.TrimRight(literal, "' ")) }
+// normalizeLiteral folds case and trims trailing spaces, as the common collations do.
+func normalizeLiteral(literal string) string {
+	return strings.ToLower(strings.TrimRight(literal, "' "))
+}
 
-// marks appends those of a row as the target has it before the batch, and after it.
-func (s *state) marks(dst []mark, t *Table) []mark {
-	if s.stood {
-		dst = t.marks(dst, s.place, s.unique)
+// appendKeyHashes appends the hashes for the row's values before and after the batch.
+func (s *rowState) appendKeyHashes(dst []keyHash, t *Table) []keyHash {
+	if s.existed {
+		dst = t.appendKeyHashes(dst, s.key, s.unique)
 	}
-	if !s.now.None() {
-		dst = t.marks(dst, s.place, s.now.unique)
+	if !s.latest.IsZero() {
+		dst = t.appendKeyHashes(dst, s.key, s.latest.unique)
 	}
 	return dst
 }
 
-// marksIn are all marks of some batches, which others may be writing meanwhile.
-func (t *Table) marksIn(batches []*Batch) map[mark]bool {
-	if !t.collated() && len(t.others.keys) == 0 {
+// writeSet returns all key hashes in the given batches. Other goroutines may be writing the batches to the target.
+func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
+	if !t.hasCollatedKey() && len(t.secondary.keys) == 0 {
 		return nil
 	}
-	var marks []mark
-	out := map[mark]bool{}
+	var hashes []keyHash
+	out := map[keyHash]bool{}
 	for _, b := range batches {
-		for _, s := range b.rows { // in any order, for a set; not by its own, which Statements sorts
-			marks = s.marks(marks[:0], t)
-			for _, m := range marks {
+		for _, s := range b.rows { // not b.order, which Statements sorts concurrently
+			hashes = s.appendKeyHashes(hashes[:0], t)
+			for _, m := range hashes {
 				out[m] = true
 			}
 		}
@@ -121,44 +122,42 @@ func (t *Table) marksIn(batches []*Batch) map[mark]bool {
 	return out
 }
 
-// Apart divides the changes of a batch, which stays as it is, into those that are free of what earlier batches of its table do, and those that are bound to come behind them: rows
-// that these have too, or that have a value of a unique key in common with one of theirs, before or after the change. In a Shared table all are bound.
-func (b *Batch) Apart(earlier []*Batch) (free, bound *Batch) {
+// SplitByDependency divides the changes into those that are independent of the earlier batches and those that must be applied after them. A change is dependent if it shares a row or an old or new unique key value with an earlier batch. In a MultiSource table all changes are dependent. b is not modified.
+func (b *Batch) SplitByDependency(earlier []*Batch) (independent, dependent *Batch) {
 	t := b.table
-	free, bound = t.NewBatch(), &Batch{table: t, filled: b.filled}
-	if t.home != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.filled) > 0 }) {
-		bound.order = slices.Clone(b.order)
-		return free, bound
+	independent, dependent = t.NewBatch(), &Batch{table: t, copied: b.copied}
+	if t.shardKey != nil || slices.ContainsFunc(earlier, func(e *Batch) bool { return len(e.copied) > 0 }) {
+		dependent.order = slices.Clone(b.order)
+		return independent, dependent
 	}
-	var marks []mark
-	taken := t.marksIn(earlier)
+	var hashes []keyHash
+	earlierWrites := t.writeSet(earlier)
 	for _, s := range b.order {
-		key := s.place.id()
-		marks = s.marks(marks[:0], t)
-		if slices.ContainsFunc(earlier, func(e *Batch) bool { return e.rows[key] != nil }) || slices.ContainsFunc(marks, func(m mark) bool { return taken[m] }) {
-			bound.order = append(bound.order, s)
+		key := s.key.id()
+		hashes = s.appendKeyHashes(hashes[:0], t)
+		if slices.ContainsFunc(earlier, func(e *Batch) bool { return e.rows[key] != nil }) || slices.ContainsFunc(hashes, func(m keyHash) bool { return earlierWrites[m] }) {
+			dependent.order = append(dependent.order, s)
 		} else {
-			free.order = append(free.order, s)
+			independent.order = append(independent.order, s)
 		}
 	}
-	return free, bound
+	return independent, dependent
 }
 
-// upserts writes whole rows into a table with several unique keys. REPLACE would delete each row and insert it again, which locks its neighbours in those keys too, so that sessions
-// without a common value wait for each other. A row that another one stands in the way of fails the statement: see Claim.Instead.
-func (t *Table) upserts(rows []*Row, most int, yield func(string, *Claim) bool) bool {
+// upserts yields INSERT ... ON DUPLICATE KEY UPDATE statements for a table with several unique keys. REPLACE would delete and reinsert each row and lock its neighbors in those indexes, so sessions with no common value would block each other. A conflict with another row fails the statement (see ConditionalWrite.FallbackSQL).
+func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *ConditionalWrite) bool) bool {
 	if len(rows) == 0 {
 		return true
 	}
-	set := make([]string, len(t.written))
-	for i, at := range t.written {
+	set := make([]string, len(t.writable))
+	for i, at := range t.writable {
 		name := value.Ident(t.Columns[at].Name)
-		if set[i] = name + " = VALUES(" + name + ")"; t.Columns[at].class() == folded && t.Columns[at].base() != "bit" {
-			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)" // members would go by their names, which need not tell them apart
+		if set[i] = name + " = VALUES(" + name + ")"; t.Columns[at].class() == classOrdinal && t.Columns[at].baseType() != "bit" {
+			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)" // assign by number, since member names can be ambiguous
 		}
 	}
 	end := " ON DUPLICATE KEY UPDATE " + strings.Join(set, ", ")
-	return pack(t.Into("INSERT"), texts(rows), ", ", most, func(sql string, from, to int) bool {
-		return yield(sql+end, &Claim{table: t, tried: rows[from:to]})
+	return packStatements(t.InsertPrefix("INSERT"), rowTexts(rows), ", ", maxBytes, func(sql string, from, to int) bool {
+		return yield(sql+end, &ConditionalWrite{table: t, attempted: rows[from:to]})
 	})
 }

@@ -13,14 +13,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Place is a row's place in the order of its table: the literals of its key columns. Nil is before the first row, or after the last.
-type Place []string
+// Key is the primary key value of a row, as one SQL literal per key column. As a range bound, nil means the start or the end of the table.
+type Key []string
 
-// String is the place's literals, byte for byte.
-func (p Place) String() string { return strings.Join(p, ", ") }
+// String joins the literals without escaping them.
+func (p Key) String() string { return strings.Join(p, ", ") }
 
-// Legible is the place as people read it: control characters and bytes that are no UTF-8 are written like \xE9. Of a long one it has both ends.
-func (p Place) Legible() string {
+// Printable formats the key for display. It escapes control characters and invalid UTF-8 as in \xE9, and elides the middle of a long key.
+func (p Key) Printable() string {
 	const end = 80 // bytes
 	var out []byte
 	for rest := p.String(); rest != ""; {
@@ -38,75 +38,75 @@ func (p Place) Legible() string {
 	return string(out)
 }
 
-// id is the place as one string.
-func (p Place) id() string {
+// id returns the key as a single string for use in maps.
+func (p Key) id() string {
 	if len(p) == 1 {
 		return p[0]
 	}
 	return p.String()
 }
 
-// Range is a part of a table: the rows behind After, up to Upto and with it.
-type Range struct{ After, Upto Place }
+// Range selects the rows whose keys are in (After, Upto].
+type Range struct{ After, Upto Key }
 
-// keySelect are the expressions that Place understands.
+// keySelect returns the select expressions that KeyOf decodes.
 func (t *Table) keySelect() string {
 	out := make([]string, len(t.key))
 	for i, at := range t.key {
 		c := &t.Columns[at]
 		out[i] = value.Ident(c.Name)
-		if c.class() == folded {
+		if c.class() == classOrdinal {
 			out[i] = "CAST(" + out[i] + " AS UNSIGNED)"
 		}
 	}
 	return strings.Join(out, ", ")
 }
 
-// PlaceOf makes a place of the first values of a row that Next or Rows has read.
-func (t *Table) PlaceOf(row [][]byte) Place {
-	out := make(Place, len(t.key))
+// KeyOf decodes the key from the leading columns of a result row of ChunkEndSQL or RowDigestsSQL.
+func (t *Table) KeyOf(row [][]byte) Key {
+	out := make(Key, len(t.key))
 	for i, at := range t.key {
 		out[i] = string(t.Columns[at].appendLiteral(nil, row[i]))
 	}
 	return out
 }
 
-// Read reads the first rows of a range, at most n, for RowOfText.
-func (t *Table) Read(r Range, n int) string {
-	return t.read() + t.where(r) + t.order() + " LIMIT " + itoa(n)
+// SelectRangeSQL returns a query for the first n rows of a range. Decode the result with RowFromText.
+func (t *Table) SelectRangeSQL(r Range, n int) string {
+	return t.selectRows() + t.where(r) + t.orderBy() + " LIMIT " + itoa(n)
 }
 
-// ReadOnly reads the rows at some places, for RowOfText.
-func (t *Table) ReadOnly(at ...Place) string { return t.read() + t.whereAt(at) }
+// SelectKeysSQL returns a query for the rows with the given keys. Decode the result with RowFromText.
+func (t *Table) SelectKeysSQL(at ...Key) string { return t.selectRows() + t.whereKeys(at) }
 
-// whereAt is the condition for the rows at some places.
-func (t *Table) whereAt(at []Place) string {
-	names, any := t.quotedKey(), make([]string, len(at))
-	if t.counted() { // servers make less work of a list
+// whereKeys returns the WHERE clause that matches the given keys.
+func (t *Table) whereKeys(at []Key) string {
+	names, terms := t.quotedKey(), make([]string, len(at))
+	if t.hasIntegerKey() { // an IN list is cheaper for the server
 		for i, p := range at {
-			any[i] = p[0]
+			terms[i] = p[0]
 		}
-		return " WHERE " + names[0] + " IN (" + strings.Join(any, ", ") + ")"
+		return " WHERE " + names[0] + " IN (" + strings.Join(terms, ", ") + ")"
 	}
 	for i, p := range at {
-		any[i] = t.is(names, p, nil)
+		terms[i] = t.rowCondition(names, p, nil)
 	}
-	return " WHERE " + strings.Join(any, " OR ")
+	return " WHERE " + strings.Join(terms, " OR ")
 }
 
-// RowAt is a row of which nothing is known but its place.
-func (t *Table) RowAt(at Place) Row { return Row{text: "()", key: at} }
+// KeyOnlyRow returns a row that has a key but no values.
+func (t *Table) KeyOnlyRow(at Key) Row { return Row{text: "()", key: at} }
 
-// read selects what rows are made of.
-func (t *Table) read() string {
+// selectRows returns the SELECT and FROM clauses for all writable columns.
+func (t *Table) selectRows() string {
 	var out []string
-	for _, at := range t.Written() {
+	for _, at := range t.WritableColumns() {
 		c := &t.Columns[at]
 		name := value.Ident(c.Name)
 		switch {
-		case c.class() == folded:
+		case c.class() == classOrdinal:
 			name = "CAST(" + name + " AS UNSIGNED)"
-		case c.base() == "float":
+		case c.baseType() == "float":
 			name = "(" + name + " * 1e0)"
 		}
 		out = append(out, name)
@@ -114,87 +114,87 @@ func (t *Table) read() string {
 	return "SELECT " + strings.Join(out, ", ") + t.from()
 }
 
-// RowOfText makes a row of what Read has read.
-func (t *Table) RowOfText(values [][]byte) Row {
-	out, _, _ := t.row(make([]byte, 0, rowBytes), 0, func(dst []byte, n, at int) ([]byte, error) { return t.Columns[at].appendLiteral(dst, values[n]), nil })
+// RowFromText encodes a result row of SelectRangeSQL.
+func (t *Table) RowFromText(values [][]byte) Row {
+	out, _, _ := t.buildRow(make([]byte, 0, rowBufferSize), 0, func(dst []byte, n, at int) ([]byte, error) { return t.Columns[at].appendLiteral(dst, values[n]), nil })
 	return out
 }
 
-// Reader makes rows of what Read has read, or of a replication stream, one after the other.
-type Reader struct {
+// RowEncoder encodes query results or binlog rows one at a time, reusing a buffer.
+type RowEncoder struct {
 	table *Table
 	buf   []byte
 }
 
-// NewReader makes a reader of a table's rows.
-func (t *Table) NewReader() *Reader { return &Reader{table: t} }
+// NewRowEncoder creates a RowEncoder for the table.
+func (t *Table) NewRowEncoder() *RowEncoder { return &RowEncoder{table: t} }
 
-// Row is RowOfText without new memory for each value.
-func (r *Reader) Row(values [][]byte) (out Row) {
-	if r.table.filed {
-		out, r.buf = r.table.line(r.buf, values)
+// Encode is like Table.RowFromText but reuses the encoder's buffer.
+func (r *RowEncoder) Encode(values [][]byte) (out Row) {
+	if r.table.useLoadData {
+		out, r.buf = r.table.loadDataLine(r.buf, values)
 		return out
 	}
-	out, r.buf, _ = r.table.row(r.buf, 0, func(dst []byte, n, at int) ([]byte, error) {
+	out, r.buf, _ = r.table.buildRow(r.buf, 0, func(dst []byte, n, at int) ([]byte, error) {
 		return r.table.Columns[at].appendLiteral(dst, values[n]), nil
 	})
 	return out
 }
 
-// appendLiteral appends what was read of a column as a literal that equals it, the same as event.Row.AppendLiteral has for the value.
+// appendLiteral appends a column value from a query result as an SQL literal. The literal is identical to the one that event.Row.AppendLiteral produces.
 func (c *Column) appendLiteral(dst, v []byte) []byte {
 	if v == nil {
 		return append(dst, "NULL"...)
 	}
 	switch c.class() {
-	case number, folded, inexact:
-		if c.zeros { // a replication stream does not have these zeros
+	case classNumber, classOrdinal, classFloat:
+		if c.zerofill { // the binlog has no ZEROFILL padding
 			if v = bytes.TrimLeft(v, "0"); len(v) == 0 || v[0] == '.' {
 				v = append([]byte{'0'}, v...)
 			}
 		}
 		dst = append(dst, v...)
-		if c.class() == inexact && bytes.IndexByte(v, 'e') < 0 {
-			dst = append(dst, "e0"...) // without an exponent -0 would be an integer, which has no such thing
+		if c.class() == classFloat && bytes.IndexByte(v, 'e') < 0 {
+			dst = append(dst, "e0"...) // without an exponent, -0 would be the integer 0
 		}
 		return dst
-	case document:
+	case classJSON:
 		return packed.AppendJSONText(dst, v)
-	case text:
+	case classText:
 		return packed.AppendQuoted(dst, v, c.Charset)
-	case quoted:
+	case classQuoted:
 		return append(append(append(dst, '\''), v...), '\'')
 	default:
 		return value.AppendBinary(dst, v)
 	}
 }
 
-// Next reads the place of the last of the next rows behind a place, of which there are n; no row if there are fewer.
-func (t *Table) Next(after Place, n int) string { return t.Nth(Range{After: after}, n) }
+// ChunkEndSQL returns a query for the key of the nth row following after. It finds no row if fewer remain.
+func (t *Table) ChunkEndSQL(after Key, n int) string { return t.NthKeySQL(Range{After: after}, n) }
 
-// Nth reads the place of the nth row of a range; no row if there are fewer.
-func (t *Table) Nth(r Range, n int) string {
-	return "SELECT " + t.keySelect() + t.uncovered() + t.from() + t.where(r) + t.order() + " LIMIT 1 OFFSET " + itoa(n-1)
+// NthKeySQL returns a query for the key of the nth row in a range. It finds no row if the range has fewer.
+func (t *Table) NthKeySQL(r Range, n int) string {
+	return "SELECT " + t.keySelect() + t.nonCoveredColumn() + t.from() + t.where(r) + t.orderBy() + " LIMIT 1 OFFSET " + itoa(n-1)
 }
 
-// Width is how many keys fit into a range; false if the key is not one whole number, or the range is open.
+// Width returns the number of possible keys in a range. It returns false if the key is not a single integer or the range is open.
 func (t *Table) Width(r Range) (uint64, bool) {
-	after, ok := t.number(r.After)
-	upto, too := t.number(r.Upto)
-	return uint64(upto) - uint64(after), ok && too && after < upto
+	after, ok := t.integerKey(r.After)
+	upto, uptoOK := t.integerKey(r.Upto)
+	return uint64(upto) - uint64(after), ok && uptoOK && after < upto
 }
 
-// Ahead is the end of the range behind a place into which so many keys fit; false where Width could not tell.
-func (t *Table) Ahead(after Place, width int) (Place, bool) {
-	n, ok := t.number(after)
+// AdvanceKey returns after plus width. It returns false if the key is not a single integer, after is nil or the sum overflows.
+func (t *Table) AdvanceKey(after Key, width int) (Key, bool) {
+	n, ok := t.integerKey(after)
 	if !ok || n > math.MaxInt64-int64(width) {
 		return nil, false
 	}
-	return Place{strconv.FormatInt(n+int64(width), 10)}, true
+	return Key{strconv.FormatInt(n+int64(width), 10)}, true
 }
 
-func (t *Table) number(p Place) (int64, bool) {
-	if p == nil || !t.counted() {
+func (t *Table) integerKey(p Key) (int64, bool) {
+	if p == nil || !t.hasIntegerKey() {
 		return 0, false
 	}
 	n, err := strconv.ParseInt(p[0], 10, 64)

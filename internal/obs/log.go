@@ -1,7 +1,6 @@
-// Package obs is how Pelorus shows what it does: structured logs, typed events, metrics, and the HTTP endpoints for them.
+// Package obs provides observability: structured logs, named events, metrics and their HTTP endpoints.
 //
-// It keeps no globals: loggers and registries are made by the roles and passed down. It sends nothing anywhere by
-// itself, and it decides nothing about health: a role passes a function for that.
+// It has no global state. Each role creates its own logger and registry and supplies its own health check.
 package obs
 
 import (
@@ -12,7 +11,7 @@ import (
 	"strings"
 )
 
-// LogConfig says how logs are written.
+// LogConfig configures log output.
 type LogConfig struct {
 	// Format is "text" or "json".
 	Format string
@@ -20,13 +19,13 @@ type LogConfig struct {
 	Level string
 }
 
-// DefaultLogConfig is text at level info.
+// DefaultLogConfig returns the text format at level info.
 func DefaultLogConfig() LogConfig { return LogConfig{Format: "text", Level: "info"} }
 
-// Validate says what is wrong with the configuration, if something is.
+// Validate returns an error if the configuration is invalid.
 func (c LogConfig) Validate() error {
 	if c.Format != "text" && c.Format != "json" {
-		return fmt.Errorf("log format %q: use text or json", c.Format)
+		return fmt.Errorf("invalid log format %q: must be text or json", c.Format)
 	}
 	_, err := c.level()
 	return err
@@ -43,10 +42,10 @@ func (c LogConfig) level() (slog.Level, error) {
 	case "error":
 		return slog.LevelError, nil
 	}
-	return 0, fmt.Errorf("log level %q: use debug, info, warn or error", c.Level)
+	return 0, fmt.Errorf("invalid log level %q: must be debug, info, warn or error", c.Level)
 }
 
-// NewLogger makes a logger that writes lines to w. The attributes (role, name, ...) stand in each line.
+// NewLogger creates a logger that writes to w and adds attrs, such as the role, to every line.
 func NewLogger(w io.Writer, c LogConfig, attrs ...slog.Attr) (*slog.Logger, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -63,19 +62,18 @@ func NewLogger(w io.Writer, c LogConfig, attrs ...slog.Attr) (*slog.Logger, erro
 	return slog.New(h.WithAttrs(attrs)), nil
 }
 
-// EventName names a kind of event that an operator must be able to find later, in words joined by underscores, such as
-// "primary_promoted". Each package keeps its names as constants.
+// EventName is the snake_case name of an event that operators search logs for, such as "primary_promoted". Each package declares its names as constants.
 type EventName string
 
-// EventKey is the attribute by which events are told from ordinary lines.
+// EventKey is the attribute that distinguishes events from ordinary log lines.
 const EventKey = "event"
 
-// Event writes an event at level info: a line whose message is the name, with the attribute event.
+// Event logs an event at level info. The name is both the message and the EventKey attribute.
 func Event(ctx context.Context, log *slog.Logger, name EventName, attrs ...slog.Attr) {
 	event(ctx, log, slog.LevelInfo, name, attrs)
 }
 
-// Warn writes an event that an operator should look at soon.
+// Warn logs an event that needs an operator's attention.
 func Warn(ctx context.Context, log *slog.Logger, name EventName, attrs ...slog.Attr) {
 	event(ctx, log, slog.LevelWarn, name, attrs)
 }
@@ -89,7 +87,7 @@ func event(ctx context.Context, log *slog.Logger, level slog.Level, name EventNa
 	log.LogAttrs(ctx, level, string(name), append(all, attrs...)...)
 }
 
-// Err is the attribute of an error; a nil error is the empty string.
+// Err returns the log attribute for an error. Its value is empty for nil.
 func Err(err error) slog.Attr {
 	if err == nil {
 		return slog.String("error", "")

@@ -15,13 +15,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
-// NewRegistry makes a registry that already has the metrics of the process and the Go runtime, and pelorus_build_info with the
-// role.
+// NewRegistry creates a registry with the process and Go runtime metrics, and pelorus_build_info labeled with the role.
 func NewRegistry(role string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	in := version.Get()
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "pelorus_build_info", Help: "Always 1; the labels say which build runs.",
+		Name: "pelorus_build_info", Help: "Always 1. The labels identify the running build.",
 		ConstLabels: prometheus.Labels{"role": role, "version": in.Version, "revision": in.Revision, "go": in.Go},
 	})
 	build.Set(1)
@@ -29,14 +28,13 @@ func NewRegistry(role string) *prometheus.Registry {
 	return reg
 }
 
-// Ready says whether a role can do its job; the error says why not. It must return quickly.
+// Ready is a readiness check. It returns nil if the role can serve, and it must return quickly.
 type Ready func(ctx context.Context) error
 
 // readyTimeout bounds one call of Ready.
 const readyTimeout = 2 * time.Second
 
-// NewMux makes a handler with /metrics of the registry, and /healthz, which answers 200 "ok" when ready returns nil and 503 with the
-// reason otherwise. The caller may add paths.
+// NewMux creates a mux that serves /metrics from reg, and /healthz. The latter responds with 200 "ok" if ready returns nil, and with 503 and the reason otherwise. The caller may add paths.
 func NewMux(reg *prometheus.Registry, ready Ready) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{Registry: reg, MaxRequestsInFlight: 4}))
@@ -57,27 +55,26 @@ func NewMux(reg *prometheus.Registry, ready Ready) *http.ServeMux {
 
 // Limits of the HTTP servers: slow or huge requests must not hold memory or goroutines.
 const (
-	headerTimeout = 5 * time.Second
-	idleTimeout   = 2 * time.Minute
-	maxHeader     = 64 << 10
-	stopTimeout   = 3 * time.Second
+	headerTimeout  = 5 * time.Second
+	idleTimeout    = 2 * time.Minute
+	maxHeaderBytes = 64 << 10
+	stopTimeout    = 3 * time.Second
 )
 
-// Serve answers HTTP/1 and cleartext HTTP/2 on a listener until ctx ends; then the contexts of open requests end too, and they have three
-// seconds to finish. It closes the listener. The error is nil when ctx ended it.
+// Serve serves HTTP/1 and cleartext HTTP/2 on ln until ctx is canceled. Open requests are then canceled and get three seconds to finish. Serve closes the listener and returns nil if it stopped because of ctx.
 func Serve(ctx context.Context, ln net.Listener, h http.Handler) error {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	srv := &http.Server{
-		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeader, Protocols: protocols,
+		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, Protocols: protocols,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	stopped := make(chan error, 1)
 	end := context.AfterFunc(ctx, func() {
-		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
-		err := srv.Shutdown(bounded)
+		err := srv.Shutdown(shutdownCtx)
 		if err != nil {
 			err = srv.Close()
 		}

@@ -1,18 +1,12 @@
-// Package redo is the form in which a transaction across shards is remembered on the servers, so that it is committed
-// everywhere or nowhere although any process and any server may die at any point.
+// Package redo defines the records that make a multi-shard transaction atomic, even if any process or server crashes at any point.
 //
-// Each participant but the first has a record in `_pelorus.redo` of its own shard: the statements that it ran. The first
-// one, the coordinator, has the decision in `_pelorus.decision` of its shard: the row is inserted inside the participant's
-// own transaction, so the commit of that transaction is the decision. A participant deletes its record inside its
-// transaction as well, before the decision: a record that is there means "not committed here", and one that is locked
-// means that the transaction, or a replay of it, still lives. Whoever wants to end a transaction that nobody finishes
-// inserts an "abort" decision; the row's primary key lets only one decision exist.
+// The first participant is the coordinator. It inserts the commit decision into `_pelorus.decision` on its shard, inside its own transaction, so committing that transaction decides the outcome. Every other participant saves the statements it ran as a redo record in `_pelorus.redo` on its own shard.
 //
-// A record is one row, and every access names its whole primary key: locks are on that row alone and never on the gap
-// where other transactions put theirs.
+// Before the decision, each participant deletes its record inside its transaction. A record that exists therefore means "not committed on this shard". A locked record means that the transaction, or a replay of it, is still open. To end an abandoned transaction, recovery inserts an "abort" decision. The primary key allows only one decision per transaction.
 //
-// The package holds the statements, their order and the encoding of a record. It performs no I/O: the gateway writes,
-// the agents replay.
+// A record is a single row, and every locking access specifies its full primary key. InnoDB thus takes only record locks, and no gap locks that would block other transactions' records.
+//
+// The package builds SQL and encodes records, but performs no I/O. Gateways write the records and agents replay them.
 package redo
 
 import (
@@ -24,20 +18,20 @@ import (
 	"strings"
 )
 
-// Statement is one write as a replay has to repeat it.
+// Statement is one write with the context needed to replay it.
 type Statement struct {
 	SQL []byte
-	// InsertID is the first auto-increment value that it made, 0 for none; the replay sets insert_id to it.
+	// InsertID is the first auto-increment value generated, or 0. A replay sets insert_id to it.
 	InsertID uint64
-	// UnixMicro is the time of the gateway when it began, in microseconds, 0 for none; the replay sets timestamp to it.
+	// UnixMicro is the gateway's time at the start of the statement, in microseconds, or 0. A replay sets timestamp to it.
 	UnixMicro int64
-	// Affected is how many rows it changed, or found if Found: what it counts under CLIENT_FOUND_ROWS. -1 is not known.
+	// Affected is the number of rows changed, or matched if Found (CLIENT_FOUND_ROWS) is set. -1 means unknown.
 	Affected int64
 	Found    bool
 }
 
-// Before lists what a replay sets before the statement.
-func (s *Statement) Before() []string {
+// SetupSQL returns the SET statements that a replay runs before the statement.
+func (s *Statement) SetupSQL() []string {
 	var out []string
 	if s.UnixMicro > 0 {
 		out = append(out, fmt.Sprintf("SET timestamp = %d.%06d", s.UnixMicro/1e6, s.UnixMicro%1e6))
@@ -48,9 +42,8 @@ func (s *Statement) Before() []string {
 	return out
 }
 
-// Same says whether a replay changed as many rows as the first run, by the server's answer on a connection without
-// CLIENT_FOUND_ROWS. If not, others have changed rows of the statement between the two.
-func (s *Statement) Same(affected uint64, info string) bool {
+// MatchesReplay reports whether a replay affected as many rows as the original execution. affected and info must come from a connection without CLIENT_FOUND_ROWS. A mismatch means that other transactions changed the rows in between.
+func (s *Statement) MatchesReplay(affected uint64, info string) bool {
 	var matched uint64
 	if s.Found {
 		if _, err := fmt.Sscanf(info, "Rows matched: %d", &matched); err == nil {
@@ -60,34 +53,33 @@ func (s *Statement) Same(affected uint64, info string) bool {
 	return s.Affected < 0 || uint64(s.Affected) == affected
 }
 
-// Record is one participant's share of a transaction.
+// Record is the redo record of one participant in a transaction.
 type Record struct {
 	TxnID string // at most 64 bytes
 	// Participant and Coordinator are KEYSPACE/SHARD.
 	Participant, Coordinator string
 	Term                     uint64
-	// ConnID is the server's id of the connection that holds the participant's transaction; CoordConnID that of the
-	// coordinator's, on the coordinator's server.
+	// ConnID is the server connection ID of the participant's transaction. CoordConnID is the same for the coordinator, on the coordinator's server.
 	ConnID, CoordConnID uint64
 	// Database is the default database of the statements.
 	Database string
 	// Settings is the SET statement that the statements ran under, "" for none.
 	Settings   string
 	Statements []Statement
-	// Key is what signs the record, nil for nothing: see Key.
+	// Key is the signing key (see the function Key). If it is nil, the record is unsigned.
 	Key []byte
 }
 
-// Verdict is a decision.
-type Verdict string
+// Decision is the outcome of a transaction: commit or abort.
+type Decision string
 
 // The two decisions.
 const (
-	Commit Verdict = "commit"
-	Abort  Verdict = "abort"
+	Commit Decision = "commit"
+	Abort  Decision = "abort"
 )
 
-// Table is the name of the table of records in Pelorus' own database.
+// Table is the name of the redo table in the sidecar database.
 const Table = "redo"
 
 const (
@@ -95,11 +87,11 @@ const (
 	decisionTable = "_pelorus.decision"
 )
 
-// InsertRecord is the statement that saves a record.
+// InsertRecord returns the statement that saves a record.
 func InsertRecord(r *Record) []byte {
 	packed, settings := Pack(r.Statements), r.Settings
 	if r.Key != nil {
-		settings = r.signed(packed)
+		settings = r.signedSettings(packed)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, 2*len(packed)+512))
 	fmt.Fprintf(b, "INSERT INTO "+redoTable+" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement)"+
@@ -108,97 +100,89 @@ func InsertRecord(r *Record) []byte {
 	return b.Bytes()
 }
 
-// SelectHeads lists the oldest records, without their statements: txn_id, participant, coordinator, term, conn_id,
-// coord_conn_id, and the age in microseconds. Those of the coordinators that are named are left out.
-func SelectHeads(limit int, but ...string) string {
+// SelectHeaders returns a query for the oldest records, without their statements. The columns are txn_id, participant, coordinator, term, conn_id, coord_conn_id and the age in microseconds. Records of the excluded coordinators are omitted.
+func SelectHeaders(limit int, excluded ...string) string {
 	where := ""
-	if len(but) > 0 {
-		where = " WHERE coordinator NOT IN (" + literals(but) + ")"
+	if len(excluded) > 0 {
+		where = " WHERE coordinator NOT IN (" + literals(excluded) + ")"
 	}
 	return fmt.Sprintf("SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, TIMESTAMPDIFF(MICROSECOND, created_at, NOW(6))"+
 		" FROM "+redoTable+where+" ORDER BY created_at LIMIT %d", limit)
 }
 
-// LockRecord locks a record and reads it: db, settings, statement (see Unpack). It does not wait, but on MySQL 5.7: while another session
-// has the lock it fails with NoWaitMySQL or NoWaitMariaDB. No row means that the transaction is finished here.
+// LockRecord returns a query that locks a record and reads db, settings and statement (see Unpack). If another session holds the lock, the query fails immediately with NoWaitMySQL or NoWaitMariaDB, except on MySQL 5.7, where it waits. An empty result means that the transaction is finished on this shard.
 func LockRecord(txnID string) string {
 	return SelectRecord(txnID) + " FOR UPDATE /*!80001 NOWAIT *//*M!100300 NOWAIT */"
 }
 
-// SelectRecord reads what LockRecord reads, locked or not.
+// SelectRecord is like LockRecord but neither takes nor waits for the lock.
 func SelectRecord(txnID string) string {
-	return "SELECT db, settings, statement FROM " + redoTable + whose(txnID) + " AND seq = 0"
+	return "SELECT db, settings, statement FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// What the servers answer to LockRecord when another session has the lock.
+// Error numbers for LockRecord when another session holds the lock.
 const (
 	NoWaitMySQL   = 3572
 	NoWaitMariaDB = 1205
 )
 
-// CountOf tells how many records wait for the decisions of some coordinators; there must be at least one.
-func CountOf(coordinators []string) string {
+// CountByCoordinators returns a query that counts the records awaiting a decision from the given coordinators. The list must not be empty.
+func CountByCoordinators(coordinators []string) string {
 	return "SELECT COUNT(*) FROM " + redoTable + " WHERE coordinator IN (" + literals(coordinators) + ")"
 }
 
-// DeleteRecord removes a record. Inside the participant's transaction exactly one row must be affected: none means that
-// the transaction was ended by others.
+// DeleteRecord returns the statement that deletes a record. Inside the participant's transaction it must affect exactly one row. Zero rows means that recovery has ended the transaction.
 func DeleteRecord(txnID string) string {
-	return "DELETE FROM " + redoTable + whose(txnID) + " AND seq = 0"
+	return "DELETE FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// CountRecord tells whether a participant still has the record of a transaction, locked or not.
+// CountRecord returns a query that checks whether a participant still has a transaction's record, locked or not.
 func CountRecord(txnID string) string {
-	return "SELECT COUNT(*) FROM " + redoTable + whose(txnID)
+	return "SELECT COUNT(*) FROM " + redoTable + whereTxn(txnID)
 }
 
-// Decide inserts a decision. A duplicate key (1062) means that it was decided before.
-func Decide(txnID string, v Verdict, participants []string) string {
+// InsertDecision returns the statement that records a decision. A duplicate key error (1062) means that a decision already exists.
+func InsertDecision(txnID string, v Decision, participants []string) string {
 	return fmt.Sprintf("INSERT INTO "+decisionTable+" (txn_id, state, participants) VALUES (%s, '%s', %s)",
 		hex(txnID), v, hex(strings.Join(participants, ",")))
 }
 
-// SelectDecision reads a decision: no row, or one with the state.
+// SelectDecision returns a query for a decision's state. The result is empty if there is no decision.
 func SelectDecision(txnID string) string {
-	return "SELECT state FROM " + decisionTable + whose(txnID)
+	return "SELECT state FROM " + decisionTable + whereTxn(txnID)
 }
 
-// Confirm affects one row if a transaction was decided to be committed, and none if it was decided otherwise or not at all. It waits for a
-// commit that is under way. As a write of its own it is acknowledged after the decision, so that a server that was restarted tells of none
-// that no replica may have.
-func Confirm(txnID string) string {
-	return "UPDATE " + decisionTable + " SET created_at = created_at + INTERVAL 1 MICROSECOND" + whose(txnID) + " AND state = '" + string(Commit) + "'"
+// ConfirmCommit returns an UPDATE that affects one row if the decision is commit, and none if it is abort or missing. The UPDATE waits for a commit in progress. Because it is a write, its semi-sync ACK also covers the decision. A restarted server therefore cannot confirm a decision that no replica has received.
+func ConfirmCommit(txnID string) string {
+	return "UPDATE " + decisionTable + " SET created_at = created_at + INTERVAL 1 MICROSECOND" + whereTxn(txnID) + " AND state = '" + string(Commit) + "'"
 }
 
-// SelectOldDecisions lists the oldest decisions: txn_id, state, participants (comma-separated). Only those older than the
-// age for their kind, in seconds.
+// SelectOldDecisions returns a query for the oldest decisions: txn_id, state and participants (comma-separated). It includes commits older than commitAge and aborts older than abortAge, both in seconds.
 func SelectOldDecisions(commitAge, abortAge, limit int) string {
 	return fmt.Sprintf("SELECT txn_id, state, participants FROM "+decisionTable+" WHERE created_at < NOW(6) - INTERVAL %d SECOND"+
 		" AND created_at < NOW(6) - INTERVAL IF(state = 'commit', %d, %d) SECOND ORDER BY created_at LIMIT %d",
 		min(commitAge, abortAge), commitAge, abortAge, limit)
 }
 
-// Forget removes a decision, once no participant has a record of it.
-func Forget(txnID string) string { return "DELETE FROM " + decisionTable + whose(txnID) }
+// DeleteDecision returns the statement that deletes a decision. Run it only when no participant has a record of the transaction.
+func DeleteDecision(txnID string) string { return "DELETE FROM " + decisionTable + whereTxn(txnID) }
 
-// ForgetAll removes several decisions; there must be at least one.
-func ForgetAll(txnIDs []string) string {
+// DeleteDecisions is like DeleteDecision for several transactions. The list must not be empty.
+func DeleteDecisions(txnIDs []string) string {
 	return "DELETE FROM " + decisionTable + " WHERE txn_id IN (" + literals(txnIDs) + ")"
 }
 
-// Barrier is a transaction that changes nothing. Once it is committed, all that the server showed before is acknowledged
-// as far as the shard's durability goes: a restarted server shows commits that no replica may have. The id must be
-// unused.
+// Barrier returns a transaction with no net effect. Once it commits, everything previously visible on the server is acknowledged as the shard's durability policy requires. This matters because a restarted server exposes commits that may not have reached any replica. id must be unused.
 func Barrier(id string) []string {
-	return []string{"BEGIN", Decide(id, Abort, nil), Forget(id), "COMMIT"}
+	return []string{"BEGIN", InsertDecision(id, Abort, nil), DeleteDecision(id), "COMMIT"}
 }
 
-// SelectSession reads what a session needs before it begins a replay: db, settings.
-func SelectSession(txnID string) string {
-	return "SELECT db, settings FROM " + redoTable + whose(txnID) + " AND seq = 0"
+// SelectReplaySettings returns a query for the db and settings that a session needs before it begins a replay.
+func SelectReplaySettings(txnID string) string {
+	return "SELECT db, settings FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// SelectSessions tells which of some connections exist. There must be at least one id.
+// SelectSessions returns a query that lists which of the connection IDs exist. The list must not be empty.
 func SelectSessions(connIDs []uint64) string {
 	b := []byte("SELECT ID FROM information_schema.PROCESSLIST WHERE ID IN (")
 	for i, id := range connIDs {
@@ -210,20 +194,17 @@ func SelectSessions(connIDs []uint64) string {
 	return string(append(b, ')'))
 }
 
-// SelectTransaction returns a row if a connection has a transaction open that is at least so many microseconds old. The
-// session's time zone must be SYSTEM, in which InnoDB gives its times. InnoDB shows one list for 100 ms and longer: the
-// answer is a hint.
+// SelectTransaction returns a query that yields a row if the connection has an open transaction at least ageMicros old. The session's time zone must be SYSTEM, which InnoDB uses for these times. InnoDB caches innodb_trx for 100 ms or more, so the result is only a hint.
 func SelectTransaction(connID uint64, ageMicros int64) string {
 	return fmt.Sprintf("SELECT trx_started FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = %d"+
 		" AND TIMESTAMPDIFF(MICROSECOND, trx_started, NOW(6)) >= %d", connID, ageMicros)
 }
 
-// packVersion is the first byte of packed statements. Behind it each statement has packNumbers varints, InsertID, UnixMicro,
-// (Affected + 1) * 2 with Found as the lowest bit, and the length of SQL, and its SQL.
+// packVersion is the first byte of the encoding. Each statement follows as packNumbers varints and then its SQL. The varints are InsertID, UnixMicro, (Affected + 1) * 2 with Found as the lowest bit, and the length of SQL.
 const packVersion, packNumbers = 2, 4
 
-// ErrPacked says that the statements of a record cannot be read.
-var ErrPacked = errors.New("the record's statements cannot be read")
+// ErrInvalidEncoding means that a record's statements cannot be decoded.
+var ErrInvalidEncoding = errors.New("cannot decode the redo record's statements")
 
 // Pack encodes statements for a record.
 func Pack(statements []Statement) []byte {
@@ -246,10 +227,10 @@ func Pack(statements []Statement) []byte {
 	return b
 }
 
-// Unpack reads what Pack wrote. The statements share b's memory.
+// Unpack decodes the output of Pack. The statements share memory with b.
 func Unpack(b []byte) ([]Statement, error) {
 	if len(b) == 0 || b[0] != packVersion {
-		return nil, fmt.Errorf("%w: they are empty or of another release; let an agent of the release that wrote them finish it", ErrPacked)
+		return nil, fmt.Errorf("%w: the data is empty or was written by another release; resolve the transaction with an agent of that release", ErrInvalidEncoding)
 	}
 	b = b[1:]
 	var out []Statement
@@ -258,13 +239,13 @@ func Unpack(b []byte) ([]Statement, error) {
 		for i := range v {
 			x, n := binary.Uvarint(b)
 			if n <= 0 {
-				return nil, fmt.Errorf("%w: a number is cut short", ErrPacked)
+				return nil, fmt.Errorf("%w: truncated number", ErrInvalidEncoding)
 			}
 			v[i], b = x, b[n:]
 		}
 		text := v[packNumbers-1]
 		if v[1] > 1<<62 || text > uint64(len(b)) {
-			return nil, fmt.Errorf("%w: a statement is cut short", ErrPacked)
+			return nil, fmt.Errorf("%w: truncated statement", ErrInvalidEncoding)
 		}
 		out = append(out, Statement{InsertID: v[0], UnixMicro: int64(v[1]), Affected: int64(v[2]>>1) - 1, Found: v[2]&1 != 0, SQL: b[:text:text]})
 		b = b[text:]
@@ -272,9 +253,9 @@ func Unpack(b []byte) ([]Statement, error) {
 	return out, nil
 }
 
-func whose(txnID string) string { return " WHERE txn_id = " + hex(txnID) }
+func whereTxn(txnID string) string { return " WHERE txn_id = " + hex(txnID) }
 
-// literals writes a list for IN.
+// literals formats the values of an IN list.
 func literals(list []string) string {
 	out := make([]string, len(list))
 	for i, s := range list {
@@ -283,7 +264,7 @@ func literals(list []string) string {
 	return strings.Join(out, ", ")
 }
 
-// hex writes any bytes as a literal that no sql_mode and no character set reads differently.
+// hex formats bytes as a literal that is independent of sql_mode and character set.
 func hex[T string | []byte](s T) string {
 	if len(s) == 0 {
 		return "''"

@@ -21,24 +21,24 @@ func TestPack(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(out) != len(in) || len(in) > 0 && !reflect.DeepEqual(out, in) {
-				t.Errorf("%d statements came back as %d others", len(in), len(out))
+				t.Errorf("round trip changed the statements: packed %d, unpacked %d", len(in), len(out))
 			}
 		})
 	}
 }
 
-func TestUnpackRefuses(t *testing.T) {
+func TestUnpackRejectsInvalidInput(t *testing.T) {
 	whole := Pack([]Statement{{SQL: []byte("UPDATE t SET a = 1"), InsertID: 300}})
 	for name, in := range map[string][]byte{
-		"empty":           {},
-		"other version":   {packVersion + 1},
-		"cut in the text": whole[:len(whole)-1],
-		"cut in a number": whole[:2],
-		"endless number":  append([]byte{packVersion}, bytes.Repeat([]byte{0xff}, 20)...),
-		"huge length":     {packVersion, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 'x'},
+		"empty":            {},
+		"other version":    {packVersion + 1},
+		"truncated text":   whole[:len(whole)-1],
+		"truncated number": whole[:2],
+		"endless number":   append([]byte{packVersion}, bytes.Repeat([]byte{0xff}, 20)...),
+		"huge length":      {packVersion, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 'x'},
 	} {
-		if _, err := Unpack(in); !errors.Is(err, ErrPacked) {
-			t.Errorf("%s: %v, want ErrPacked", name, err)
+		if _, err := Unpack(in); !errors.Is(err, ErrInvalidEncoding) {
+			t.Errorf("%s: %v, want ErrInvalidEncoding", name, err)
 		}
 	}
 }
@@ -57,21 +57,21 @@ func FuzzUnpack(f *testing.F) {
 	})
 }
 
-func TestBefore(t *testing.T) {
+func TestSetupSQL(t *testing.T) {
 	insert := Statement{SQL: []byte("INSERT INTO t (v) VALUES (NOW())"), InsertID: 42, UnixMicro: 1_700_000_000_000_007}
 	want := []string{"SET timestamp = 1700000000.000007", "SET insert_id = 42"}
-	if got := insert.Before(); !reflect.DeepEqual(got, want) {
+	if got := insert.SetupSQL(); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
 	}
 	plain := Statement{SQL: []byte("SAVEPOINT a")}
-	if got := plain.Before(); got != nil {
+	if got := plain.SetupSQL(); got != nil {
 		t.Errorf("got %q, want nothing", got)
 	}
 }
 
-func TestSame(t *testing.T) {
+func TestMatchesReplay(t *testing.T) {
 	for _, c := range []struct {
-		was      Statement
+		original Statement
 		affected uint64
 		info     string
 		want     bool
@@ -84,44 +84,44 @@ func TestSame(t *testing.T) {
 		{Statement{Affected: 2, Found: true}, 2, "Rows matched: 3  Changed: 2  Warnings: 0", false},
 		{Statement{Affected: 2, Found: true}, 2, "Records: 2  Duplicates: 0  Warnings: 0", true},
 	} {
-		if got := c.was.Same(c.affected, c.info); got != c.want {
-			t.Errorf("%+v replayed with %d rows, %q: the same %v, want %v", c.was, c.affected, c.info, got, c.want)
+		if got := c.original.MatchesReplay(c.affected, c.info); got != c.want {
+			t.Errorf("%+v replayed with %d rows, %q: matches %v, want %v", c.original, c.affected, c.info, got, c.want)
 		}
 	}
 }
 
-// TestSigned: a record that was changed, or made by somebody without the key, is not taken for a gateway's.
-func TestSigned(t *testing.T) {
+// TestVerifySignature checks that a record is rejected if it was modified or created without the key.
+func TestVerifySignature(t *testing.T) {
 	key := Key("secret")
 	for _, settings := range []string{"", "SET NAMES utf8mb4 /* signed 00 */"} {
 		r := Record{TxnID: "t", Participant: "k/0", Coordinator: "k/1", Database: "k", Settings: settings, Statements: []Statement{{SQL: []byte("DELETE FROM t")}}, Key: key}
 		packed := Pack(r.Statements)
-		signed := r.signed(packed)
-		if !Signed(key, "t", "k/0", "k/1", "k", signed, packed) {
-			t.Errorf("%q is not known", signed)
+		signed := r.signedSettings(packed)
+		if !VerifySignature(key, "t", "k/0", "k/1", "k", signed, packed) {
+			t.Errorf("valid signature %q was rejected", signed)
 		}
 		for what, ok := range map[string]bool{
-			"another key":         Signed(Key("other"), "t", "k/0", "k/1", "k", signed, packed),
-			"another transaction": Signed(key, "u", "k/0", "k/1", "k", signed, packed),
-			"moved bytes":         Signed(key, "tk", "/0", "k/1", "k", signed, packed),
-			"other settings":      Signed(key, "t", "k/0", "k/1", "k", "GRANT "+signed, packed),
-			"more behind it":      Signed(key, "t", "k/0", "k/1", "k", signed+"; GRANT", packed),
-			"other statements":    Signed(key, "t", "k/0", "k/1", "k", signed, Pack([]Statement{{SQL: []byte("DROP TABLE t")}})),
-			"no signature":        Signed(key, "t", "k/0", "k/1", "k", settings, packed),
+			"another key":         VerifySignature(Key("other"), "t", "k/0", "k/1", "k", signed, packed),
+			"another transaction": VerifySignature(key, "u", "k/0", "k/1", "k", signed, packed),
+			"moved bytes":         VerifySignature(key, "tk", "/0", "k/1", "k", signed, packed),
+			"other settings":      VerifySignature(key, "t", "k/0", "k/1", "k", "GRANT "+signed, packed),
+			"trailing SQL":        VerifySignature(key, "t", "k/0", "k/1", "k", signed+"; GRANT", packed),
+			"other statements":    VerifySignature(key, "t", "k/0", "k/1", "k", signed, Pack([]Statement{{SQL: []byte("DROP TABLE t")}})),
+			"no signature":        VerifySignature(key, "t", "k/0", "k/1", "k", settings, packed),
 		} {
 			if ok {
-				t.Errorf("%s: taken for signed", what)
+				t.Errorf("%s: signature was accepted", what)
 			}
 		}
 	}
 }
 
-// TestStatementsCarryNoRawBytes holds that nothing of a client stands in a statement but as hexadecimal digits.
+// TestStatementsCarryNoRawBytes checks that client data appears in the generated SQL only in hexadecimal.
 func TestStatementsCarryNoRawBytes(t *testing.T) {
 	const evil = "x' OR 1=1 -- \x00\\"
 	r := Record{TxnID: evil, Participant: evil, Coordinator: evil, Database: evil, Settings: evil, Statements: []Statement{{SQL: []byte(evil)}}}
 	for _, sql := range append(Barrier(evil), string(InsertRecord(&r)), LockRecord(evil), DeleteRecord(evil), CountRecord(evil),
-		Decide(evil, Commit, []string{evil}), SelectDecision(evil), Forget(evil), SelectHeads(1, evil)) {
+		InsertDecision(evil, Commit, []string{evil}), SelectDecision(evil), DeleteDecision(evil), SelectHeaders(1, evil)) {
 		if strings.Contains(sql, "1=1") || strings.Contains(sql, "\x00") {
 			t.Errorf("raw bytes in %q", sql)
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// tables are those that agents make, as far as the statements of this package care.
+// tables returns DDL for the parts of the sidecar schema that this package uses, and for a test table.
 func tables() []string {
 	return []string{
 		"CREATE DATABASE _pelorus",
@@ -31,7 +31,7 @@ func tables() []string {
 	}
 }
 
-// session is a connection of a test.
+// session is a connection with test helpers.
 type session struct {
 	*client.Conn
 	t *testing.T
@@ -66,7 +66,7 @@ func (s *session) fails(sql string) uint16 {
 	_, err := s.Exec(s.t.Context(), sql)
 	var my *wire.MySQLError
 	if !errors.As(err, &my) {
-		s.t.Fatalf("%.80s: %v, want an error of the server", sql, err)
+		s.t.Fatalf("%.80s: %v, want a server error", sql, err)
 	}
 	return my.Errno
 }
@@ -95,8 +95,8 @@ func TestOnServers(t *testing.T) {
 	})
 }
 
-// odd is a statement's text with every byte that there is, and all that quoting may stumble over.
-func odd(size int) []byte {
+// awkwardBytes returns text that contains every byte value and sequences that are hard to quote.
+func awkwardBytes(size int) []byte {
 	b := make([]byte, 0, size)
 	for len(b) < size {
 		for i := range 256 {
@@ -115,28 +115,28 @@ func testRecords(t *testing.T, srv *servers.Server) {
 			c.exec("SET NAMES " + charset)
 			for _, size := range []int{1, 1000, 8 << 20} {
 				r := redo.Record{
-					TxnID: string(odd(64)), Participant: "k/80-", Coordinator: "k/-80", Term: 7, ConnID: 1 << 40, CoordConnID: 12,
-					Database: "k`'\"\\", Settings: "SET sql_mode = ''", Statements: []redo.Statement{{SQL: odd(size), InsertID: 9, UnixMicro: 11}, {SQL: []byte("x")}},
+					TxnID: string(awkwardBytes(64)), Participant: "k/80-", Coordinator: "k/-80", Term: 7, ConnID: 1 << 40, CoordConnID: 12,
+					Database: "k`'\"\\", Settings: "SET sql_mode = ''", Statements: []redo.Statement{{SQL: awkwardBytes(size), InsertID: 9, UnixMicro: 11}, {SQL: []byte("x")}},
 				}
 				c.exec(string(redo.InsertRecord(&r)))
-				head := c.rows(redo.SelectHeads(10))
+				head := c.rows(redo.SelectHeaders(10))
 				if len(head) != 1 || head[0][0].String() != r.TxnID || head[0][1].String() != r.Participant || head[0][2].String() != r.Coordinator ||
 					head[0][3].String() != "7" || head[0][4].String() != "1099511627776" || head[0][5].String() != "12" {
 					t.Fatalf("head %q", head)
 				}
-				if len(c.rows(redo.SelectHeads(10, "k/x"))) != 1 || len(c.rows(redo.SelectHeads(10, "k/x", r.Coordinator))) != 0 {
-					t.Error("other heads are left out than those of the coordinators that are named")
+				if len(c.rows(redo.SelectHeaders(10, "k/x"))) != 1 || len(c.rows(redo.SelectHeaders(10, "k/x", r.Coordinator))) != 0 {
+					t.Error("SelectHeaders must omit exactly the excluded coordinators")
 				}
-				if got := c.rows(redo.SelectSession(r.TxnID)); len(got) != 1 || got[0][0].String() != r.Database || got[0][1].String() != r.Settings {
+				if got := c.rows(redo.SelectReplaySettings(r.TxnID)); len(got) != 1 || got[0][0].String() != r.Database || got[0][1].String() != r.Settings {
 					t.Fatalf("session %q", got)
 				}
 				row := c.rows(redo.LockRecord(r.TxnID))
 				if len(row) != 1 || row[0][0].String() != r.Database || row[0][1].String() != r.Settings {
-					t.Fatal("the record came back otherwise")
+					t.Fatal("the record read back differs")
 				}
 				statements, err := redo.Unpack(row[0][2])
 				if err != nil || !reflect.DeepEqual(statements, r.Statements) {
-					t.Fatalf("the statements of %d bytes came back otherwise: %v", size, err)
+					t.Fatalf("statements of %d bytes differ after reading back: %v", size, err)
 				}
 				if n := c.exec(redo.DeleteRecord(r.TxnID)).Affected; n != 1 {
 					t.Fatalf("%d records deleted", n)
@@ -146,15 +146,14 @@ func testRecords(t *testing.T, srv *servers.Server) {
 	}
 }
 
-// testLocks holds that a record is locked by itself: others see at once that it is, and put theirs beside it, also where
-// the table is small enough for the server to read it whole.
+// testLocks checks that locking a record locks only that row. Other sessions must detect the lock immediately and be able to insert adjacent records, even if the table is small enough for a full scan.
 func testLocks(t *testing.T, srv *servers.Server) {
 	a, b := connect(t, srv), connect(t, srv)
 	insert := func(id string) string {
 		return string(redo.InsertRecord(&redo.Record{TxnID: id, Statements: []redo.Statement{{SQL: []byte("x")}}}))
 	}
 	noWait := uint16(redo.NoWaitMySQL)
-	if srv.Family == servers.MariaDB {
+	if srv.Flavor == servers.MariaDB {
 		noWait = redo.NoWaitMariaDB
 	}
 	for name, lock := range map[string]func(id string) string{"delete": redo.DeleteRecord, "select": redo.LockRecord} {
@@ -167,7 +166,7 @@ func testLocks(t *testing.T, srv *servers.Server) {
 		if n := b.fails(redo.LockRecord("m")); n != noWait {
 			t.Errorf("%s: error %d for a locked record, want %d", name, n, noWait)
 		}
-		// Two commits at once, each deleting its own record among those of the other.
+		// Two concurrent commits each delete their own records, which are adjacent to the other's.
 		b.exec("BEGIN")
 		for _, id := range []string{"l", "m0", "n"} {
 			if n := b.exec(redo.DeleteRecord(id)).Affected; n != 1 {
@@ -190,27 +189,27 @@ func testLocks(t *testing.T, srv *servers.Server) {
 func testDecisions(t *testing.T, srv *servers.Server) {
 	a, b := connect(t, srv), connect(t, srv)
 	a.exec("BEGIN")
-	a.exec(redo.Decide("t1", redo.Commit, []string{"k/-80", "k/80-"}))
-	if n := b.fails(redo.Decide("t1", redo.Abort, nil)); n != 1205 {
-		t.Errorf("an abort beside an undecided commit: error %d, want a wait for its lock", n)
+	a.exec(redo.InsertDecision("t1", redo.Commit, []string{"k/-80", "k/80-"}))
+	if n := b.fails(redo.InsertDecision("t1", redo.Abort, nil)); n != 1205 {
+		t.Errorf("abort during an uncommitted decision: error %d, want a lock wait timeout", n)
 	}
 	if got := b.rows(redo.SelectDecision("t1")); len(got) != 0 {
-		t.Errorf("an undecided decision shows: %q", got)
+		t.Errorf("an uncommitted decision is visible: %q", got)
 	}
-	if n := b.fails(redo.Confirm("t1")); n != 1205 {
-		t.Errorf("a question beside an undecided commit: error %d, want a wait for its lock", n)
+	if n := b.fails(redo.ConfirmCommit("t1")); n != 1205 {
+		t.Errorf("ConfirmCommit during an uncommitted decision: error %d, want a lock wait timeout", n)
 	}
 	a.exec("COMMIT")
-	if n := b.fails(redo.Decide("t1", redo.Abort, nil)); n != 1062 {
+	if n := b.fails(redo.InsertDecision("t1", redo.Abort, nil)); n != 1062 {
 		t.Errorf("a second decision: error %d", n)
 	}
 	if got := b.rows(redo.SelectDecision("t1")); len(got) != 1 || got[0][0].String() != string(redo.Commit) {
 		t.Errorf("decision %q", got)
 	}
-	b.exec(redo.Decide("t2", redo.Abort, nil))
+	b.exec(redo.InsertDecision("t2", redo.Abort, nil))
 	for id, want := range map[string]uint64{"t1": 1, "t2": 0, "t3": 0} {
-		if ok := b.exec(redo.Confirm(id)); ok.Affected != want {
-			t.Errorf("%s: %d rows say that it is committed, want %d", id, ok.Affected, want)
+		if ok := b.exec(redo.ConfirmCommit(id)); ok.Affected != want {
+			t.Errorf("%s: ConfirmCommit affected %d rows, want %d", id, ok.Affected, want)
 		}
 	}
 	b.exec("UPDATE _pelorus.decision SET created_at = NOW(6) - INTERVAL 100 SECOND")
@@ -226,7 +225,7 @@ func testDecisions(t *testing.T, srv *servers.Server) {
 			t.Errorf("commits of %d s and aborts of %d s: %q, want %q", c.commitAge, c.abortAge, got, c.want)
 		}
 	}
-	for _, sql := range append(redo.Barrier("b1"), redo.Forget("t1"), redo.Forget("t2")) {
+	for _, sql := range append(redo.Barrier("b1"), redo.DeleteDecision("t1"), redo.DeleteDecision("t2")) {
 		b.exec(sql)
 	}
 	if got := a.rows("SELECT COUNT(*) FROM _pelorus.decision"); got[0][0].String() != "0" {
@@ -238,16 +237,16 @@ func testDecisions(t *testing.T, srv *servers.Server) {
 	}
 }
 
-// testReplay holds that what depends on time and counters comes out as it did.
+// testReplay checks that a replay reproduces timestamps and auto-increment values.
 func testReplay(t *testing.T, srv *servers.Server) {
 	c := connect(t, srv)
-	blob := odd(1 << 20)
+	blob := awkwardBytes(1 << 20)
 	literal := "x'" + hex.EncodeToString(blob) + "'"
 	for _, st := range []redo.Statement{
 		{SQL: []byte("INSERT INTO k.t (v, at) VALUES (" + literal + ", NOW(6)), ('b', NOW(6))"), InsertID: 41, UnixMicro: 1_700_000_000_000_007},
 		{SQL: []byte("SAVEPOINT s")}, {SQL: []byte("DELETE FROM k.t")}, {SQL: []byte("ROLLBACK TO s")},
 	} {
-		for _, sql := range st.Before() {
+		for _, sql := range st.SetupSQL() {
 			c.exec(sql)
 		}
 		if bytes.HasPrefix(st.SQL, []byte("INSERT")) {

@@ -8,22 +8,21 @@ import (
 	"strings"
 )
 
-// Whoever may write to a database can write records too, by stored code that no gateway has read. Before a server opens, an agent carries records out as the administrator: so it takes only those
-// that a gateway has signed. The signature is a comment behind the settings, where releases that know of none run it along.
+// Any user who can write to a database can also insert redo records, through stored programs that the gateway does not inspect. An agent replays records with administrator privileges before it makes a server writable, so it accepts only records signed by a gateway. The signature is a SQL comment after the settings, which releases without signature support ignore.
 
 const (
 	signBegin, signEnd = " /* signed ", " */"
-	// noSettings stands before a signature when there are no settings: a comment alone is no statement.
+	// noSettings precedes the signature if there are no settings, because a comment alone is not a valid statement.
 	noSettings = "DO 0"
 )
 
-// Key makes the key of signatures from the password of the gateways' account.
+// Key derives the signing key from the password of the gateways' database account.
 func Key(password string) []byte {
 	sum := sha256.Sum256([]byte("records of transactions\x00" + password))
 	return sum[:]
 }
 
-func (r *Record) signed(packed []byte) string {
+func (r *Record) signedSettings(packed []byte) string {
 	settings := r.Settings
 	if settings == "" {
 		settings = noSettings
@@ -31,8 +30,8 @@ func (r *Record) signed(packed []byte) string {
 	return settings + signBegin + signature(r.Key, r.TxnID, r.Participant, r.Coordinator, r.Database, settings, packed) + signEnd
 }
 
-// Signed says whether a gateway has made a record whose columns db, settings and statement are as they were read.
-func Signed(key []byte, txnID, participant, coordinator, db, settings string, packed []byte) bool {
+// VerifySignature reports whether a record has a valid gateway signature. db, settings and packed are the stored values of its db, settings and statement columns.
+func VerifySignature(key []byte, txnID, participant, coordinator, db, settings string, packed []byte) bool {
 	i := strings.LastIndex(settings, signBegin)
 	if i < 0 {
 		return false

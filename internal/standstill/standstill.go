@@ -1,8 +1,6 @@
-// Package standstill tells for how long a program has stood still without its clock showing it. The clock by which Go measures leaves out the
-// time in which a machine is suspended, so that what was heard before looks as new as ever afterwards.
+// Package hostpause measures pauses that Go's monotonic clock does not show. That clock stops while the host is suspended, so stale data appears fresh after a resume.
 //
-// It judges nothing. It cannot tell of a virtual machine that its host stops until the machine's wall clock has been put right, and takes a wall
-// clock that is put forward for another reason for a standstill too: who goes by it loses nothing but a moment.
+// A paused virtual machine is detected only after its wall clock is corrected. Any other forward step of the wall clock is also reported as a pause, which costs callers only a short delay.
 package standstill
 
 import (
@@ -11,29 +9,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reading is what the clocks say at a moment.
+// Reading is a snapshot of the clocks.
 type Reading struct {
-	// Now is by Go's clock, and by the wall clock.
+	// Now holds both the monotonic and the wall clock time.
 	Now time.Time
-	// Suspended is for how long the machine has been suspended since its start.
+	// Suspended is the total time that the host has been suspended since boot.
 	Suspended time.Duration
 }
 
 // Read reads the clocks.
 func Read() Reading {
-	return Reading{Now: time.Now(), Suspended: since(unix.CLOCK_BOOTTIME) - since(unix.CLOCK_MONOTONIC)}
+	return Reading{Now: time.Now(), Suspended: clockTime(unix.CLOCK_BOOTTIME) - clockTime(unix.CLOCK_MONOTONIC)}
 }
 
-func since(clock int32) time.Duration {
+func clockTime(clock int32) time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(clock, &ts); err != nil {
-		panic("the kernel has no clock: " + err.Error()) // it cannot fail for a clock that exists
+		panic("clock_gettime failed: " + err.Error()) // it cannot fail for a clock that exists
 	}
 	return time.Duration(ts.Nano())
 }
 
-// Unseen is how much more time has passed since an earlier reading than Go's clock shows; 0 after none.
-func (r Reading) Unseen(earlier Reading) time.Duration {
+// PausedSince returns how much more time has passed since an earlier reading than the monotonic clock shows. It returns 0 if earlier is the zero value.
+func (r Reading) PausedSince(earlier Reading) time.Duration {
 	if earlier.Now.IsZero() {
 		return 0
 	}

@@ -11,17 +11,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Why a reign may not take its lease.
+// Reasons why a tablet cannot acquire the primary lease.
 var (
-	// ErrDeposed says that the shard's record names another reign.
-	ErrDeposed = errors.New("another reigns")
-	// ErrBarred says that the record of the reign is not there yet.
-	ErrBarred = errors.New("the reign may not take its lease")
-	// ErrEnding says that somebody has taken the lease away, and is ending the reign.
-	ErrEnding = errors.New("somebody is ending the reign")
+	// ErrDeposed indicates that the shard record names a different primary or a newer term.
+	ErrDeposed = errors.New("the tablet is no longer the primary")
+	// ErrTermNotStarted indicates that the shard record has not yet reached the requested term.
+	ErrTermNotStarted = errors.New("the primary term has not started yet")
+	// ErrLeaseRevoked indicates that a failover has revoked the lease and is ending the primary term.
+	ErrLeaseRevoked = errors.New("a failover is ending the primary term")
 )
 
-// Lease returns the lease of a shard's reign, and its revision; ErrNotFound when nobody holds it.
+// Lease returns a shard's primary lease and its revision, or ErrNotFound if the lease is not held.
 func (t *Topo) Lease(ctx context.Context, keyspace, shard string) (*topov1.Lease, int64, error) {
 	rec := new(topov1.Lease)
 	rev, err := t.read(ctx, "lease of "+keyspace+"/"+shard, leaseKey(keyspace, shard), rec)
@@ -31,15 +31,12 @@ func (t *Topo) Lease(ctx context.Context, keyspace, shard string) (*topov1.Lease
 	return rec, rev, nil
 }
 
-// LeaseAt makes a transaction depend on nobody having taken the lease of a shard since it was read at a revision; 0 is that nobody
-// held it. It is for the swap of a record whose primary was not asked.
+// LeaseAt returns a condition that a shard's primary lease has not been acquired since it was read at revision. Revision 0 means that it was not held. The condition guards a shard record update that replaces a primary without its cooperation.
 func LeaseAt(keyspace, shard string, revision int64) Cmp {
 	return Cmp{Key: leaseKey(keyspace, shard), Revision: revision}
 }
 
-// AcquireLease hangs rec on an etcd lease as the proof of a reign. It does so only while the shard's record names the same
-// primary and term, else it fails with ErrDeposed, or with ErrBarred if the record of the reign is not there yet. ErrConflict means
-// that a record changed meanwhile: try again.
+// AcquireLease stores rec under an etcd lease as proof of leadership. The shard record must name the same primary and term. Otherwise it returns ErrDeposed, or ErrTermNotStarted if the record still has an older term. ErrConflict means that a record changed concurrently and the caller should retry.
 func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *topov1.Lease, lease LeaseID) error {
 	name := keyspace + "/" + shard
 	record, recordRev, err := t.Shard(ctx, keyspace, shard)
@@ -47,12 +44,12 @@ func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *to
 		return err
 	}
 	if record.GetPrimary() != rec.GetAlias() || record.GetTerm() != rec.GetTerm() {
-		why := ErrDeposed
+		cause := ErrDeposed
 		if record.GetTerm() < rec.GetTerm() {
-			why = ErrBarred
+			cause = ErrTermNotStarted
 		}
-		return fmt.Errorf("lease of %s for %s in term %d: the record says %s in term %d: %w",
-			name, rec.GetAlias(), rec.GetTerm(), record.GetPrimary(), record.GetTerm(), why)
+		return fmt.Errorf("acquire the lease of %s for %s in term %d: the shard record has primary %s in term %d: %w",
+			name, rec.GetAlias(), rec.GetTerm(), record.GetPrimary(), record.GetTerm(), cause)
 	}
 	_, heldRev, err := t.Lease(ctx, keyspace, shard)
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -66,123 +63,118 @@ func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *to
 	_, err = t.Txn(ctx, []Cmp{
 		{Key: shardKey(keyspace, shard), Revision: recordRev},
 		{Key: leaseKey(keyspace, shard), Revision: heldRev},
-		{Key: barKey(keyspace, shard, rec.GetTerm())},
+		{Key: leaseBlockKey(keyspace, shard, rec.GetTerm())},
 	}, []Op{op})
 	if errors.Is(err, ErrConflict) {
-		if _, barred := t.Get(ctx, barKey(keyspace, shard, rec.GetTerm())); barred == nil {
-			err = fmt.Errorf("the lease of term %d was taken away: %w", rec.GetTerm(), ErrEnding)
+		if _, getErr := t.Get(ctx, leaseBlockKey(keyspace, shard, rec.GetTerm())); getErr == nil {
+			err = fmt.Errorf("the lease of term %d was revoked: %w", rec.GetTerm(), ErrLeaseRevoked)
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("take the lease of %s: %w", name, err)
+		return fmt.Errorf("acquire the lease of %s: %w", name, err)
 	}
 	return nil
 }
 
-// TakeLeaseAway ends the lease of a shard's reign that is renewed all the time, and keeps it from being taken again in that term until AllowLease, or for as long
-// as bar lives. It does so only if the comparisons hold, and if ctx lives for as long as the holder may count on the lease: see LeaseBinds.
-func (t *Topo) TakeLeaseAway(ctx context.Context, keyspace, shard string, term uint64, bar LeaseID, also ...Cmp) error {
-	if err := t.takeLeaseAway(ctx, keyspace, shard, term, bar, also); err != nil && !errors.Is(err, ErrNotFound) {
-		return fmt.Errorf("take the lease of %s/%s away: %w", keyspace, shard, err)
+// RevokePrimaryLease revokes a primary lease that is still being renewed. The lease cannot be acquired again in that term until UnblockLease is called or the etcd lease block expires. It fails unless conds hold and ctx lasts at least as long as the holder may rely on the revoked lease; see RevokedLeaseTTL.
+func (t *Topo) RevokePrimaryLease(ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds ...Cmp) error {
+	if err := t.revokePrimaryLease(ctx, keyspace, shard, term, block, conds); err != nil && !errors.Is(err, ErrNotFound) {
+		return fmt.Errorf("revoke the lease of %s/%s: %w", keyspace, shard, err)
 	}
 	return nil
 }
 
-// takeLeaseAway fails with ErrNotFound if the lease is gone.
-func (t *Topo) takeLeaseAway(ctx context.Context, keyspace, shard string, term uint64, bar LeaseID, also []Cmp) error {
+// revokePrimaryLease returns ErrNotFound if the lease no longer exists.
+func (t *Topo) revokePrimaryLease(ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds []Cmp) error {
 	held, err := t.Get(ctx, leaseKey(keyspace, shard))
 	if err != nil {
 		return err
 	}
 	rec := new(topov1.Lease)
 	if err := proto.Unmarshal(held.Value, rec); err != nil || rec.GetTerm() > term {
-		return fmt.Errorf("it is of term %d: %w", rec.GetTerm(), errors.Join(ErrConflict, err))
+		return fmt.Errorf("the lease belongs to term %d: %w", rec.GetTerm(), errors.Join(ErrConflict, err))
 	}
-	left, granted, err := t.TimeToLive(ctx, held.Lease)
+	remaining, granted, err := t.TimeToLive(ctx, held.Lease)
 	if err != nil {
 		return err
 	}
-	if left+time.Second < granted/2 { // it is renewed each third of its life
-		return errors.New("it is not renewed, and ends by itself")
+	if remaining+time.Second < granted/2 { // the holder renews it every third of its TTL
+		return errors.New("the lease is not being renewed and will expire")
 	}
 	if end, ok := ctx.Deadline(); ok && time.Until(end) < granted {
-		return fmt.Errorf("its holder could count on it for another %v, which is too long", granted)
+		return fmt.Errorf("the holder may rely on the lease for another %v, which exceeds the deadline", granted)
 	}
-	also = append(also, Cmp{Key: held.Key, Revision: held.ModRevision})
-	if _, err := t.Txn(ctx, also, []Op{{Key: barKey(keyspace, shard, term), Value: []byte(granted.String()), Lease: bar}}); err != nil {
+	conds = append(conds, Cmp{Key: held.Key, Revision: held.ModRevision})
+	if _, err := t.Txn(ctx, conds, []Op{{Key: leaseBlockKey(keyspace, shard, term), Value: []byte(granted.String()), Lease: block}}); err != nil {
 		return err
 	}
 	return t.Revoke(ctx, held.Lease)
 }
 
-// LeaseBinds says for how long a lease that is gone may still be counted on, from when it was seen to be gone: it may have been taken away from an agent that had just
-// renewed it. It is 0 if nobody has done that in this term.
-func (t *Topo) LeaseBinds(ctx context.Context, keyspace, shard string, term uint64) (time.Duration, error) {
-	bar, err := t.Get(ctx, barKey(keyspace, shard, term))
+// RevokedLeaseTTL returns how long the holder may still rely on a lease after it was observed to be gone. The agent may have renewed it just before it was revoked. The result is 0 if the lease was not revoked in this term.
+func (t *Topo) RevokedLeaseTTL(ctx context.Context, keyspace, shard string, term uint64) (time.Duration, error) {
+	block, err := t.Get(ctx, leaseBlockKey(keyspace, shard, term))
 	if errors.Is(err, ErrNotFound) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("whether the lease of %s/%s was taken away: %w", keyspace, shard, err)
+		return 0, fmt.Errorf("check whether the lease of %s/%s was revoked: %w", keyspace, shard, err)
 	}
-	granted, err := time.ParseDuration(string(bar.Value))
+	granted, err := time.ParseDuration(string(block.Value))
 	if err != nil {
-		return 0, fmt.Errorf("whether the lease of %s/%s was taken away: %w", keyspace, shard, err)
+		return 0, fmt.Errorf("check whether the lease of %s/%s was revoked: %w", keyspace, shard, err)
 	}
 	return granted, nil
 }
 
-// AllowLease lets the lease be taken again that was taken away in a term.
-func (t *Topo) AllowLease(ctx context.Context, keyspace, shard string, term uint64) error {
-	if _, err := t.Txn(ctx, nil, []Op{{Key: barKey(keyspace, shard, term), Delete: true}}); err != nil {
-		return fmt.Errorf("allow the lease of %s/%s again: %w", keyspace, shard, err)
+// UnblockLease allows a lease that was revoked in the given term to be acquired again.
+func (t *Topo) UnblockLease(ctx context.Context, keyspace, shard string, term uint64) error {
+	if _, err := t.Txn(ctx, nil, []Op{{Key: leaseBlockKey(keyspace, shard, term), Delete: true}}); err != nil {
+		return fmt.Errorf("unblock the lease of %s/%s: %w", keyspace, shard, err)
 	}
 	return nil
 }
 
-// BeingChanged says whether anybody is about to change who reigns over a shard: a recovery that is not over, a control node of an older
-// release that has marked the shard, or whoever holds its lock.
-func (t *Topo) BeingChanged(ctx context.Context, keyspace, shard string) (bool, error) {
+// ReparentInProgress reports whether a shard's primary may be about to change. This is the case if a recovery is unfinished, a control node of an older release has set a reparent marker, or the shard lock is held.
+func (t *Topo) ReparentInProgress(ctx context.Context, keyspace, shard string) (bool, error) {
 	for _, key := range []string{claimKey(RecoveryClaim(keyspace, shard)), reparentKey(keyspace, shard), lockKey(ShardLock(keyspace, shard))} {
 		_, err := t.Get(ctx, key)
 		if err == nil {
 			return true, nil
 		}
 		if !errors.Is(err, ErrNotFound) {
-			return false, fmt.Errorf("whether shard %s/%s is being changed: %w", keyspace, shard, err)
+			return false, fmt.Errorf("check for a reparent in progress on shard %s/%s: %w", keyspace, shard, err)
 		}
 	}
 	return false, nil
 }
 
-// WatchLease sends the lease of a shard, nil while nobody holds it: at once and after each change, until ctx ends. While
-// the store cannot be reached nothing comes, and nothing is known.
+// WatchLease sends a shard's primary lease, or nil if it is not held, initially and after each change until ctx ends. It sends nothing while the store is unreachable, so the last value may be stale.
 func (t *Topo) WatchLease(ctx context.Context, keyspace, shard string) <-chan *topov1.Lease {
 	key := leaseKey(keyspace, shard)
-	return views(ctx, t.follow(ctx, key), func(s snapshot) (*topov1.Lease, bool) {
+	return views(ctx, t.watchPrefix(ctx, key), func(s snapshot) (*topov1.Lease, bool) {
 		kv, ok := s.kvs[key]
 		if !ok {
 			return nil, true
 		}
 		rec := new(topov1.Lease)
 		if err := proto.Unmarshal(kv.Value, rec); err != nil {
-			t.log.Error("the lease of a shard cannot be decoded; going on with the last view", "key", key, "error", err)
+			t.log.Error("cannot decode shard lease; keeping the previous view", "key", key, "error", err)
 			return nil, false
 		}
 		return rec, true
 	})
 }
 
-// WatchLeases sends the leases of all shards' reigns that are held, by KEYSPACE/SHARD: at once and after each change, until ctx
-// ends. The map is shared, don't write to it. While the store cannot be reached nothing comes, and nothing is known.
+// WatchLeases sends all primary leases, keyed by KEYSPACE/SHARD, initially and after each change until ctx ends. Receivers must not modify the map. It sends nothing while the store is unreachable, so the last value may be stale.
 func (t *Topo) WatchLeases(ctx context.Context) <-chan map[string]*topov1.Lease {
 	records := newDecoder[topov1.Lease](t.log)
-	return views(ctx, t.follow(ctx, leasesPrefix), func(s snapshot) (map[string]*topov1.Lease, bool) {
+	return views(ctx, t.watchPrefix(ctx, leasesPrefix), func(s snapshot) (map[string]*topov1.Lease, bool) {
 		out := make(map[string]*topov1.Lease, len(s.kvs))
 		for key, kv := range s.kvs {
 			putNotNil(out, strings.TrimPrefix(key, leasesPrefix), records.get(kv))
 		}
-		records.forget(s.kvs)
+		records.prune(s.kvs)
 		return out, true
 	})
 }

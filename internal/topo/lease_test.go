@@ -12,12 +12,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// TestAcquireLease: only the reign that the record names gets the lease, and whoever ends it can make sure that nobody has taken it since.
+// TestAcquireLease checks that only the primary and term in the shard record can acquire the lease, and that LeaseAt detects a new acquisition.
 func TestAcquireLease(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	createKeyspace(t, tp, "shop", "-80")
-	reigns := func(alias string, term uint64) {
+	setPrimary := func(alias string, term uint64) {
 		t.Helper()
 		must(t, tp.UpdateShard(ctx, "shop", "-80", func(rec *topov1.Shard) error {
 			rec.Primary, rec.Term = &alias, &term
@@ -37,17 +37,17 @@ func TestAcquireLease(t *testing.T) {
 			t.Errorf("the lease is gone: %v, want %v", err == nil, want)
 		}
 	}
-	reigns("zone1-1", 3)
+	setPrimary("zone1-1", 3)
 	_, err := acquire("zone1-2", 3)
 	wantErr(t, err, topo.ErrDeposed)
 	_, err = acquire("zone1-1", 2)
 	wantErr(t, err, topo.ErrDeposed)
-	_, err = acquire("zone1-1", 4) // the record is about to come
-	wantErr(t, err, topo.ErrBarred)
+	_, err = acquire("zone1-1", 4) // the shard record has not reached term 4 yet
+	wantErr(t, err, topo.ErrTermNotStarted)
 	wantGone(true)
 	_, err = acquire("zone1-1", 3)
 	must(t, err)
-	second, err := acquire("zone1-1", 3) // a new agent takes it over
+	second, err := acquire("zone1-1", 3) // a restarted agent takes over the lease
 	must(t, err)
 	wantGone(false)
 
@@ -57,7 +57,7 @@ func TestAcquireLease(t *testing.T) {
 	_, err = tp.KeepAlive(ctx, second)
 	must(t, err)
 	_, err = tp.Txn(ctx, unchanged, nil)
-	must(t, err) // to renew it is not to take it
+	must(t, err) // renewal does not count as acquisition
 	third, err := acquire("zone1-1", 3)
 	must(t, err)
 	_, err = tp.Txn(ctx, unchanged, nil)
@@ -66,7 +66,7 @@ func TestAcquireLease(t *testing.T) {
 	wantGone(false)
 	must(t, tp.Revoke(ctx, third))
 	wantGone(true)
-	reigns("zone1-2", 4)
+	setPrimary("zone1-2", 4)
 	_, err = acquire("zone1-2", 4)
 	must(t, err)
 	rec, _, err := tp.Lease(ctx, "shop", "-80")
@@ -76,13 +76,13 @@ func TestAcquireLease(t *testing.T) {
 	}
 }
 
-// TestTakeLeaseAway: a lease that was taken away is gone, and is not given again in that term until it is allowed, or the bar has ended.
-func TestTakeLeaseAway(t *testing.T) {
+// TestRevokePrimaryLease checks that a revoked lease cannot be acquired again in the same term until it is unblocked or the block expires.
+func TestRevokePrimaryLease(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	createKeyspace(t, tp, "shop", "-80")
 	alias, term := "zone1-1", uint64(3)
-	reigns := func() {
+	setPrimary := func() {
 		must(t, tp.UpdateShard(ctx, "shop", "-80", func(rec *topov1.Shard) error {
 			rec.Primary, rec.Term = &alias, &term
 			return nil
@@ -93,55 +93,55 @@ func TestTakeLeaseAway(t *testing.T) {
 		must(t, err)
 		return id, tp.AcquireLease(ctx, "shop", "-80", &topov1.Lease{Alias: &alias, Term: &term}, id)
 	}
-	away := func() topo.LeaseID {
+	revoke := func() topo.LeaseID {
 		t.Helper()
-		bar, err := tp.Grant(ctx, time.Minute)
+		block, err := tp.Grant(ctx, time.Minute)
 		must(t, err)
-		must(t, tp.TakeLeaseAway(ctx, "shop", "-80", term, bar))
-		return bar
+		must(t, tp.RevokePrimaryLease(ctx, "shop", "-80", term, block))
+		return block
 	}
-	binds := func(want time.Duration) {
+	wantRevokedTTL := func(want time.Duration) {
 		t.Helper()
-		if d, err := tp.LeaseBinds(ctx, "shop", "-80", term); err != nil || d != want {
-			t.Errorf("it binds for %v, want %v: %v", d, want, err)
+		if d, err := tp.RevokedLeaseTTL(ctx, "shop", "-80", term); err != nil || d != want {
+			t.Errorf("RevokedLeaseTTL = %v, want %v: %v", d, want, err)
 		}
 	}
-	reigns()
+	setPrimary()
 	held, err := acquire()
 	must(t, err)
-	binds(0)
+	wantRevokedTTL(0)
 	short, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if err := tp.TakeLeaseAway(short, "shop", "-80", term, 0); err == nil {
-		t.Error("it was taken away by somebody who can't wait until it binds no more")
+	if err := tp.RevokePrimaryLease(short, "shop", "-80", term, 0); err == nil {
+		t.Error("the lease was revoked although the deadline is shorter than its TTL")
 	}
-	away()
-	binds(7 * time.Second)
+	revoke()
+	wantRevokedTTL(7 * time.Second)
 	_, err = tp.KeepAlive(ctx, held)
 	wantErr(t, err, topo.ErrNotFound)
 	_, err = acquire()
-	wantErr(t, err, topo.ErrEnding)
-	bar := away() // there is none
-	must(t, tp.AllowLease(ctx, "shop", "-80", term))
-	binds(0)
+	wantErr(t, err, topo.ErrLeaseRevoked)
+	block := revoke() // no lease to revoke
+	must(t, tp.UnblockLease(ctx, "shop", "-80", term))
+	wantRevokedTTL(0)
 	_, err = acquire()
 	must(t, err)
-	must(t, tp.Revoke(ctx, bar))
+	must(t, tp.Revoke(ctx, block))
 
-	bar = away()
+	block = revoke()
 	_, err = acquire()
-	wantErr(t, err, topo.ErrEnding)
-	must(t, tp.Revoke(ctx, bar))
+	wantErr(t, err, topo.ErrLeaseRevoked)
+	must(t, tp.Revoke(ctx, block))
 	_, err = acquire()
 	must(t, err)
-	away()
+	revoke()
 	alias, term = "zone1-2", 4
-	reigns()
-	_, err = acquire() // the next reign is not concerned
+	setPrimary()
+	_, err = acquire() // the next term is unaffected
 	must(t, err)
 }
 
-// TestWatchLeases: all leases are seen as they come and go, and those that have not changed are the same record.
+// TestWatchLeases checks that the watch reports new and removed leases and reuses unchanged records.
 func TestWatchLeases(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
@@ -156,7 +156,7 @@ func TestWatchLeases(t *testing.T) {
 					return view
 				}
 			case <-time.After(10 * time.Second):
-				t.Fatalf("never %d leases", want)
+				t.Fatalf("timed out waiting for %d leases", want)
 			}
 		}
 	}
@@ -179,18 +179,18 @@ func TestWatchLeases(t *testing.T) {
 	}
 	must(t, tp.Revoke(ctx, ids["-80"]))
 	if one := next(1); one["shop/80-"] != both["shop/80-"] {
-		t.Errorf("leases %v: what has not changed is another record", one)
+		t.Errorf("leases %v: the unchanged record was not reused", one)
 	}
 }
 
-func TestBeingChanged(t *testing.T) {
+func TestReparentInProgress(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	createKeyspace(t, tp, "shop", "-80", "80-")
 	want := func(busy bool) {
 		t.Helper()
-		if got, err := tp.BeingChanged(ctx, "shop", "-80"); err != nil || got != busy {
-			t.Errorf("being changed: %v, %v, want %v", got, err, busy)
+		if got, err := tp.ReparentInProgress(ctx, "shop", "-80"); err != nil || got != busy {
+			t.Errorf("ReparentInProgress = %v, %v, want %v", got, err, busy)
 		}
 	}
 	want(false)

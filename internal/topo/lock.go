@@ -8,11 +8,10 @@ import (
 	"time"
 )
 
-// MinLockTTL is the shortest life of a lock's lease: etcd counts leases in whole seconds and rounds elections into them.
+// MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for a leader election.
 const MinLockTTL = 2 * time.Second
 
-// Lock is a named lock that its holder keeps alive. When the holder dies or loses the store the lease ends and the lock
-// with it; a holder must stop what it does once Done is closed, and may add Cmp to its transactions to be certain.
+// Lock is a named distributed lock backed by an etcd lease, which expires if the holder crashes or cannot reach the store. The holder must stop its work once Done is closed. For strict safety it can add Cmp to its transactions.
 type Lock struct {
 	topo   *Topo
 	key    string
@@ -22,23 +21,22 @@ type Lock struct {
 	done   chan struct{}
 }
 
-// Lock takes the named lock, and waits for it as long as ctx allows; the error then says who holds it. Owner is shown to
-// others who wait. The lock ends at Unlock, when its lease cannot be renewed for ttl, and not with ctx.
+// Lock acquires the named lock, waiting until ctx is done. On timeout, the error names the current holder. owner identifies the caller to other waiters. Once acquired, the lock is independent of ctx and is held until Unlock or until its lease cannot be renewed within ttl.
 func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) (*Lock, error) {
 	if err := validateLockName(name); err != nil {
 		return nil, err
 	}
 	if ttl < MinLockTTL {
-		return nil, fmt.Errorf("lock %s: ttl %s is under %s: %w", name, ttl, MinLockTTL, ErrInvalid)
+		return nil, fmt.Errorf("lock %s: ttl %s is below the minimum of %s: %w", name, ttl, MinLockTTL, ErrInvalid)
 	}
-	granted := time.Now() // its life may begin before the answer comes
+	granted := time.Now() // the TTL may start before Grant returns
 	lease, err := t.Grant(ctx, ttl)
 	if err != nil {
 		return nil, fmt.Errorf("lock %s: %w", name, err)
 	}
-	keep, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	keepAliveCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lock{topo: t, key: lockKey(name), lease: lease, cancel: cancel, done: make(chan struct{})}
-	go l.keepAlive(keep, granted, ttl)
+	go l.keepAlive(keepAliveCtx, granted, ttl)
 	if err := l.acquire(ctx, name, owner); err != nil {
 		l.release()
 		return nil, err
@@ -46,20 +44,20 @@ func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) 
 	return l, nil
 }
 
-// acquire puts the lock's key, after each deletion of another holder's key again.
+// acquire creates the lock key, retrying each time another holder's key is deleted.
 func (l *Lock) acquire(ctx context.Context, name, owner string) error {
-	for unclear := false; ; {
+	for ambiguous := false; ; {
 		rev, err := l.topo.Txn(ctx, []Cmp{{Key: l.key}}, []Op{{Key: l.key, Value: []byte(owner), Lease: l.lease}})
 		if err == nil {
 			l.token = rev
 			return nil
 		}
-		refused := errors.Is(err, ErrConflict)
-		if !refused && (unclear || errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid)) {
+		conflict := errors.Is(err, ErrConflict)
+		if !conflict && (ambiguous || errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid)) {
 			return fmt.Errorf("lock %s: %w", name, err)
 		}
-		// An answer that is lost is made up for once. A write that comes late can't take the lock after it was given back: its lease is gone.
-		unclear = unclear || !refused
+		// Tolerate one lost response. A delayed write cannot acquire the lock after it was released, because its lease no longer exists.
+		ambiguous = ambiguous || !conflict
 		holder, rev, err := l.holder(ctx)
 		if err != nil {
 			return fmt.Errorf("lock %s: %w", name, err)
@@ -77,7 +75,7 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 	}
 }
 
-// holder returns the key as another one holds it, or nil, and the revision as of which that is true.
+// holder returns the lock key, or nil if the lock is free, and the store revision of the read.
 func (l *Lock) holder(ctx context.Context) (*KV, int64, error) {
 	kvs, rev, err := l.topo.List(ctx, l.key)
 	if err != nil {
@@ -91,7 +89,7 @@ func (l *Lock) holder(ctx context.Context) (*KV, int64, error) {
 	return nil, rev, nil
 }
 
-// waitChange returns when the key has changed since rev, or may have, or fails when the wait is over.
+// waitChange blocks until the key may have changed since rev. It fails if ctx or the waiter's lease ends first.
 func (l *Lock) waitChange(ctx context.Context, rev int64) error {
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
@@ -106,16 +104,16 @@ func (l *Lock) waitChange(ctx context.Context, rev int64) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-l.done:
-		return errors.New("the own lease ended while waiting")
+		return errors.New("the waiter's lease expired")
 	case <-events:
 		return ctx.Err()
 	}
 }
 
-// keepAlive renews the lease every third of its life, and closes done when it is gone or may be gone.
+// keepAlive renews the lease every third of its TTL. It closes done once the lease has expired or may have.
 func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Duration) {
 	defer close(l.done)
-	// The holder must know a while before others may take over: a sixth of the lease's life.
+	// Notify the holder a sixth of the TTL before another process can take over.
 	end := granted.Add(ttl - ttl/6)
 	tick := time.NewTicker(ttl / 3)
 	defer tick.Stop()
@@ -138,7 +136,7 @@ func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Durati
 	}
 }
 
-// HeldLocks returns the owners of all locks that are held at this moment, by the locks' names.
+// HeldLocks returns the owners of all currently held locks, keyed by lock name.
 func (t *Topo) HeldLocks(ctx context.Context) (map[string]string, error) {
 	kvs, _, err := t.List(ctx, locksPrefix)
 	if err != nil {
@@ -151,21 +149,20 @@ func (t *Topo) HeldLocks(ctx context.Context) (map[string]string, error) {
 	return held, nil
 }
 
-// WatchReleases sends something soon after a lock was given back or ended with its holder, until ctx ends; then the channel closes.
-// Releases that the receiver has no time for are merged.
+// WatchReleases signals shortly after any lock is released or expires. Signals are coalesced for a slow receiver. The channel is closed when ctx ends.
 func (t *Topo) WatchReleases(ctx context.Context) <-chan struct{} {
 	out := make(chan struct{}, 1)
 	go func() {
 		defer close(out)
 		held := map[string]KV{}
-		for snap := range t.follow(ctx, locksPrefix) {
+		for snap := range t.watchPrefix(ctx, locksPrefix) {
 			for key, kv := range held {
 				if snap.kvs[key].ModRevision == kv.ModRevision {
 					continue
 				}
 				select {
 				case out <- struct{}{}:
-				default: // the receiver has not looked since the last one
+				default: // a signal is already pending
 				}
 				break
 			}
@@ -175,18 +172,18 @@ func (t *Topo) WatchReleases(ctx context.Context) <-chan struct{} {
 	return out
 }
 
-// Token is the fencing token: it grows with each new holder of the lock.
+// Token returns the fencing token, which increases with each acquisition of the lock.
 func (l *Lock) Token() int64 { return l.token }
 
-// Cmp makes a transaction depend on the lock being held still.
+// Cmp returns a transaction condition that the lock is still held.
 func (l *Lock) Cmp() Cmp { return Cmp{Key: l.key, Revision: l.token} }
 
-// Held fails with ErrConflict unless locks, as Cmp has them, are still held when it is called. It is for what is changed outside of the topology.
-func (t *Topo) Held(ctx context.Context, locks []Cmp) error {
-	for _, l := range locks { // a transaction that changes nothing might be answered by a member that is behind
+// CheckLocksHeld returns ErrConflict unless all locks, given as results of Lock.Cmp, are still held. Use it before changing state outside the topology.
+func (t *Topo) CheckLocksHeld(ctx context.Context, locks []Cmp) error {
+	for _, l := range locks { // use Get, since a lagging member might serve a read-only transaction
 		kv, err := t.Get(ctx, l.Key)
 		if err != nil && !errors.Is(err, ErrNotFound) {
-			return fmt.Errorf("whether the lock %s is still held: %w", l.Key, err)
+			return fmt.Errorf("check whether lock %s is still held: %w", l.Key, err)
 		}
 		if err != nil || kv.ModRevision != l.Revision {
 			return fmt.Errorf("the lock %s was lost: %w", l.Key, ErrConflict)
@@ -195,10 +192,10 @@ func (t *Topo) Held(ctx context.Context, locks []Cmp) error {
 	return nil
 }
 
-// Done is closed when the lock is lost or given back.
+// Done returns a channel that is closed when the lock is lost or released.
 func (l *Lock) Done() <-chan struct{} { return l.done }
 
-// Context returns a context that ends with the lock.
+// Context returns a context that is canceled when the lock is lost or released.
 func (l *Lock) Context(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	stop := make(chan struct{})
@@ -213,10 +210,10 @@ func (l *Lock) Context(parent context.Context) (context.Context, context.CancelF
 	return ctx, func() { close(stop); cancel(context.Canceled) }
 }
 
-// Unlock gives the lock back at once; if the store cannot be reached it ends with its lease.
+// Unlock releases the lock. If the store is unreachable, the lock expires with its lease.
 func (l *Lock) Unlock() { l.release() }
 
-// unlockTimeout bounds Unlock: the lease ends by itself a few seconds later anyway.
+// unlockTimeout limits Unlock. The lease expires a few seconds later in any case.
 const unlockTimeout = 2 * time.Second
 
 func (l *Lock) release() {
@@ -225,6 +222,6 @@ func (l *Lock) release() {
 	ctx, cancel := context.WithTimeout(context.Background(), unlockTimeout)
 	defer cancel()
 	if err := l.topo.Revoke(ctx, l.lease); err != nil && !errors.Is(err, ErrNotFound) {
-		l.topo.log.Warn("lock not given back; it ends with its lease", "lock", l.key, "error", err)
+		l.topo.log.Warn("failed to release lock; it will expire with its lease", "lock", l.key, "error", err)
 	}
 }

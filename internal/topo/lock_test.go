@@ -12,12 +12,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )
 
-func TestLockExcludesAndHandsOver(t *testing.T) {
+func TestLockMutualExclusion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tp, _ := newTopo(t)
 		first, err := tp.Lock(t.Context(), "shard/shop/-80", "ann", 3*time.Second)
 		must(t, err)
-		// Much longer than the ttl: the lease is kept alive.
+		// Wait much longer than the TTL to check that the lease is renewed.
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		_, err = tp.Lock(ctx, "shard/shop/-80", "bob", 3*time.Second)
@@ -46,7 +46,7 @@ func TestLockExcludesAndHandsOver(t *testing.T) {
 		select {
 		case <-first.Done():
 		default:
-			t.Error("a lock that was given back is not done")
+			t.Error("Done is not closed after Unlock")
 		}
 		// The lock's comparison lets only its holder write.
 		_, err = tp.Txn(t.Context(), []topo.Cmp{first.Cmp()}, []topo.Op{{Key: "x", Value: []byte("1")}})
@@ -57,7 +57,7 @@ func TestLockExcludesAndHandsOver(t *testing.T) {
 	})
 }
 
-func TestLockIsLostWithTheStore(t *testing.T) {
+func TestLockLostWhenStoreUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := mem.New()
 		tp := topo.New(store).WithLogger(quiet)
@@ -69,7 +69,7 @@ func TestLockIsLostWithTheStore(t *testing.T) {
 		store.Close()
 		<-l.Done()
 		if took := time.Since(began); took >= 3*time.Second {
-			t.Errorf("the holder learnt of the loss after %s, later than the lease ended", took)
+			t.Errorf("the holder detected the loss after %s, when the lease had already expired", took)
 		}
 		<-ctx.Done()
 		if !strings.Contains(context.Cause(ctx).Error(), "lost") {
@@ -79,41 +79,41 @@ func TestLockIsLostWithTheStore(t *testing.T) {
 	})
 }
 
-// forgetful is a store that loses the answers of transactions, which happened or not.
-type forgetful struct {
+// lossyStore drops transaction responses, with or without applying the transaction.
+type lossyStore struct {
 	*mem.Store
 	lose    int
-	happens bool
+	applied bool
 }
 
-var errNoAnswer = errors.New("no answer")
+var errNoResponse = errors.New("no response")
 
-func (s *forgetful) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+func (s *lossyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if s.lose == 0 {
 		return s.Store.Txn(ctx, cmps, ops)
 	}
 	s.lose--
-	if s.happens {
+	if s.applied {
 		if _, err := s.Store.Txn(ctx, cmps, ops); err != nil {
 			return 0, err
 		}
 	}
-	return 0, errNoAnswer
+	return 0, errNoResponse
 }
 
-func TestLockWhoseAnswerWasLost(t *testing.T) {
+func TestLockWithLostResponse(t *testing.T) {
 	for name, tt := range map[string]struct {
 		lose    int
-		happens bool
+		applied bool
 		want    error
 	}{
-		"it was taken":           {lose: 1, happens: true},
-		"it was not taken":       {lose: 1},
-		"no answer at all comes": {lose: 2, want: errNoAnswer},
+		"transaction applied":     {lose: 1, applied: true},
+		"transaction not applied": {lose: 1},
+		"all responses lost":      {lose: 2, want: errNoResponse},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, store := newTopo(t)
-			tp := topo.New(&forgetful{Store: store, lose: tt.lose, happens: tt.happens}).WithLogger(quiet)
+			tp := topo.New(&lossyStore{Store: store, lose: tt.lose, applied: tt.applied}).WithLogger(quiet)
 			l, err := tp.Lock(t.Context(), "a", "ann", 3*time.Second)
 			if tt.want != nil {
 				wantErr(t, err, tt.want)
@@ -127,7 +127,7 @@ func TestLockWhoseAnswerWasLost(t *testing.T) {
 	}
 }
 
-func TestLockRefusesNonsense(t *testing.T) {
+func TestLockRejectsInvalidArguments(t *testing.T) {
 	tp, _ := newTopo(t)
 	for _, name := range []string{"", "a b", "\n", strings.Repeat("x", 300)} {
 		_, err := tp.Lock(t.Context(), name, "ann", 3*time.Second)

@@ -10,26 +10,26 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 )
 
-// Movement returns what a workflow moves, and its revision; ErrNotFound if nothing is left of it.
+// Movement returns a workflow's data movement record and its revision, or ErrNotFound.
 func (t *Topo) Movement(ctx context.Context, workflow string) (*reshardv1.Movement, int64, error) {
 	rec := new(reshardv1.Movement)
-	rev, err := t.read(ctx, "what "+workflow+" moves", movementKey(workflow), rec)
+	rev, err := t.read(ctx, "workflow "+workflow+"'s movement record", movementKey(workflow), rec)
 	if err != nil {
 		return nil, 0, err
 	}
 	return rec, rev, nil
 }
 
-// Movements returns what all workflows move, in the order of their ids.
+// Movements returns all data movement records, sorted by workflow ID.
 func (t *Topo) Movements(ctx context.Context) ([]*reshardv1.Movement, error) {
 	kvs, _, err := t.List(ctx, movementsPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("list what is moved: %w", err)
+		return nil, fmt.Errorf("list movement records: %w", err)
 	}
 	return decodeAll[reshardv1.Movement](kvs, nil)
 }
 
-// MovementChange is the change of a movement as it stood at rev; 0: there was none.
+// MovementChange returns a Change that writes a movement record if it is still at revision rev. A rev of 0 creates it.
 func MovementChange(rec *reshardv1.Movement, rev int64) (Change, error) {
 	if err := ValidateWorkflowID(rec.GetWorkflow()); err != nil {
 		return Change{}, err
@@ -42,69 +42,68 @@ func MovementChange(rec *reshardv1.Movement, rev int64) (Change, error) {
 	return Change{If: []Cmp{{Key: key, Revision: rev}}, Do: []Op{op}}, nil
 }
 
-// PutMovement writes a movement as it stood at rev (0: there was none). Further comparisons may be added.
-func (t *Topo) PutMovement(ctx context.Context, rec *reshardv1.Movement, rev int64, also ...Cmp) (int64, error) {
+// PutMovement writes a movement record if it is still at revision rev and conds hold. A rev of 0 creates it.
+func (t *Topo) PutMovement(ctx context.Context, rec *reshardv1.Movement, rev int64, conds ...Cmp) (int64, error) {
 	change, err := MovementChange(rec, rev)
 	if err != nil {
 		return 0, err
 	}
-	newRev, err := t.Txn(ctx, append(change.If, also...), change.Do)
+	newRev, err := t.Txn(ctx, append(change.If, conds...), change.Do)
 	if err != nil {
-		return 0, fmt.Errorf("write what %s moves: %w", rec.GetWorkflow(), err)
+		return 0, fmt.Errorf("write movement record of %s: %w", rec.GetWorkflow(), err)
 	}
 	return newRev, nil
 }
 
-// Announced is the revision of the last announcement of a movement; 0 if there was none.
-func (t *Topo) Announced(ctx context.Context) (int64, error) {
-	kv, err := t.Get(ctx, announcedKey)
+// LastMovementRevision returns the revision of the most recent CreateMovement, or 0 if there has been none.
+func (t *Topo) LastMovementRevision(ctx context.Context) (int64, error) {
+	kv, err := t.Get(ctx, lastMovementKey)
 	if errors.Is(err, ErrNotFound) {
 		return 0, nil
 	}
 	return kv.ModRevision, err
 }
 
-// AnnounceMovement puts a movement that is new, unless another was announced since a revision of Announced: ErrConflict. So who has looked at all movements before knows that it
-// stands in nobody's way.
-func (t *Topo) AnnounceMovement(ctx context.Context, rec *reshardv1.Movement, since int64, also ...Cmp) error {
+// CreateMovement creates a movement record. It returns ErrConflict if another was created after since, a result of LastMovementRevision. A caller that has checked the existing movements for overlap can therefore rely on that check.
+func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, since int64, conds ...Cmp) error {
 	change, err := MovementChange(rec, 0)
 	if err != nil {
 		return err
 	}
-	ops := append(change.Do, Op{Key: announcedKey, Value: []byte(rec.GetWorkflow())})
-	if _, err := t.Txn(ctx, append(append(change.If, Cmp{Key: announcedKey, Revision: since}), also...), ops); err != nil {
-		return fmt.Errorf("announce what %s moves: %w", rec.GetWorkflow(), err)
+	ops := append(change.Do, Op{Key: lastMovementKey, Value: []byte(rec.GetWorkflow())})
+	if _, err := t.Txn(ctx, append(append(change.If, Cmp{Key: lastMovementKey, Revision: since}), conds...), ops); err != nil {
+		return fmt.Errorf("create movement record of %s: %w", rec.GetWorkflow(), err)
 	}
 	return nil
 }
 
-// UpdateMovement changes a movement by fn, again after a conflict. An error of fn ends it; if fn returns false there is nothing to change.
-func (t *Topo) UpdateMovement(ctx context.Context, workflow string, fn func(*reshardv1.Movement) (bool, error), also ...Cmp) error {
-	return retry(ctx, "what "+workflow+" moves", func() error {
+// UpdateMovement applies fn to a movement record and writes it, retrying on conflict. Nothing is written if fn returns false or an error.
+func (t *Topo) UpdateMovement(ctx context.Context, workflow string, fn func(*reshardv1.Movement) (bool, error), conds ...Cmp) error {
+	return retry(ctx, "workflow "+workflow+"'s movement record", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
 		if err != nil {
 			return err
 		}
-		if changes, err := fn(rec); err != nil || !changes {
+		if changed, err := fn(rec); err != nil || !changed {
 			return err
 		}
-		_, err = t.PutMovement(ctx, rec, rev, also...)
+		_, err = t.PutMovement(ctx, rec, rev, conds...)
 		return err
 	})
 }
 
-// DeleteMovement removes a movement as it stood at rev.
-func (t *Topo) DeleteMovement(ctx context.Context, workflow string, rev int64, also ...Cmp) error {
+// DeleteMovement deletes a movement record if it is still at revision rev.
+func (t *Topo) DeleteMovement(ctx context.Context, workflow string, rev int64, conds ...Cmp) error {
 	key := movementKey(workflow)
-	if _, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, also...), []Op{{Key: key, Delete: true}}); err != nil && !errors.Is(err, ErrNotFound) {
-		return fmt.Errorf("forget what %s moves: %w", workflow, err)
+	if _, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, conds...), []Op{{Key: key, Delete: true}}); err != nil && !errors.Is(err, ErrNotFound) {
+		return fmt.Errorf("delete movement record of %s: %w", workflow, err)
 	}
 	return nil
 }
 
-// SettleDebt takes a shard's debt off a movement, and the movement away with the last one.
-func (t *Topo) SettleDebt(ctx context.Context, workflow, keyspace, shard string) error {
-	return retry(ctx, "what "+workflow+" has left", func() error {
+// RemovePendingCleanup removes a shard's pending cleanup from a movement record. It deletes the record if none remains.
+func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, shard string) error {
+	return retry(ctx, "workflow "+workflow+"'s pending cleanups", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
 		if errors.Is(err, ErrNotFound) {
 			return nil
@@ -112,11 +111,11 @@ func (t *Topo) SettleDebt(ctx context.Context, workflow, keyspace, shard string)
 		if err != nil {
 			return err
 		}
-		ours := func(d *reshardv1.Debt) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }
-		if !slices.ContainsFunc(rec.Debts, ours) {
-			return nil // somebody has settled it, and the record may be of another movement of that name by now
+		matches := func(d *reshardv1.Debt) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }
+		if !slices.ContainsFunc(rec.Debts, matches) {
+			return nil // already removed; the record may now belong to a new workflow of the same name
 		}
-		rec.Debts = slices.DeleteFunc(rec.Debts, ours)
+		rec.Debts = slices.DeleteFunc(rec.Debts, matches)
 		if len(rec.Debts) == 0 {
 			return t.DeleteMovement(ctx, workflow, rev)
 		}
@@ -125,28 +124,28 @@ func (t *Topo) SettleDebt(ctx context.Context, workflow, keyspace, shard string)
 	})
 }
 
-// SettleDebts takes a shard's debts off all movements: nobody is left to pay them.
-func (t *Topo) SettleDebts(ctx context.Context, keyspace, shard string) error {
+// RemovePendingCleanups removes a shard's pending cleanups from all movement records. Use it when no tablet remains to perform them.
+func (t *Topo) RemovePendingCleanups(ctx context.Context, keyspace, shard string) error {
 	all, err := t.Movements(ctx)
 	for _, m := range all {
 		if slices.ContainsFunc(m.GetDebts(), func(d *reshardv1.Debt) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }) {
-			err = errors.Join(err, t.SettleDebt(ctx, m.GetWorkflow(), keyspace, shard))
+			err = errors.Join(err, t.RemovePendingCleanup(ctx, m.GetWorkflow(), keyspace, shard))
 		}
 	}
 	return err
 }
 
-// WatchMovements sends what all workflows move, in the order of their ids, at once and after each change, until ctx ends.
+// WatchMovements sends all movement records, sorted by workflow ID, initially and after each change until ctx ends.
 func (t *Topo) WatchMovements(ctx context.Context) <-chan []*reshardv1.Movement {
 	records := newDecoder[reshardv1.Movement](t.log)
-	return views(ctx, t.follow(ctx, movementsPrefix), func(s snapshot) ([]*reshardv1.Movement, bool) {
+	return views(ctx, t.watchPrefix(ctx, movementsPrefix), func(s snapshot) ([]*reshardv1.Movement, bool) {
 		out := make([]*reshardv1.Movement, 0, len(s.kvs))
 		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
 			if rec := records.get(s.kvs[key]); rec != nil {
 				out = append(out, rec)
 			}
 		}
-		records.forget(s.kvs)
+		records.prune(s.kvs)
 		return out, true
 	})
 }

@@ -12,13 +12,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestMovements: who has looked at all movements before is refused if one came since, and a movement goes with its last debt.
+// TestMovements checks that CreateMovement detects concurrent creation, and that a record is deleted with its last pending cleanup.
 func TestMovements(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
 	ctx := t.Context()
-	since, err := tp.Announced(ctx)
+	since, err := tp.LastMovementRevision(ctx)
 	if err != nil || since != 0 {
 		t.Fatalf("%d, %v", since, err)
 	}
@@ -29,23 +29,23 @@ func TestMovements(t *testing.T) {
 		}
 		return m
 	}
-	if err := tp.AnnounceMovement(ctx, move("shop.a", "-80", "80-"), since); err != nil {
+	if err := tp.CreateMovement(ctx, move("shop.a", "-80", "80-"), since); err != nil {
 		t.Fatal(err)
 	}
-	if err := tp.AnnounceMovement(ctx, move("shop.b", "-80"), since); !errors.Is(err, topo.ErrConflict) {
-		t.Errorf("another was announced meanwhile: %v", err)
+	if err := tp.CreateMovement(ctx, move("shop.b", "-80"), since); !errors.Is(err, topo.ErrConflict) {
+		t.Errorf("concurrent creation: got %v, want ErrConflict", err)
 	}
-	if since, err = tp.Announced(ctx); err == nil {
-		err = tp.AnnounceMovement(ctx, move("shop.b", "-80"), since)
+	if since, err = tp.LastMovementRevision(ctx); err == nil {
+		err = tp.CreateMovement(ctx, move("shop.b", "-80"), since)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := tp.SettleDebts(ctx, "shop", "-80"); err != nil {
+	if err := tp.RemovePendingCleanups(ctx, "shop", "-80"); err != nil {
 		t.Fatal(err)
 	}
 	list, err := tp.Movements(ctx)
 	if err != nil || len(list) != 1 || list[0].GetWorkflow() != "shop.a" || len(list[0].GetDebts()) != 1 || list[0].GetDebts()[0].GetShard() != "80-" {
-		t.Errorf("%v is left (%v)", list, err)
+		t.Errorf("remaining movements: %v (%v)", list, err)
 	}
 }

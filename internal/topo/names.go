@@ -10,21 +10,21 @@ import (
 	"time"
 )
 
-// ErrInvalid is wrapped by every refusal of a name or record that can never be right.
+// ErrInvalid is wrapped by every validation error for a name or record.
 var ErrInvalid = errors.New("invalid")
 
 const (
-	// maxKeyspaceName leaves room in MySQL's 64 characters for a suffix that a workflow adds to a database's name.
+	// maxKeyspaceName leaves room within MySQL's 64-character limit for a suffix that workflows add to database names.
 	maxKeyspaceName = 48
 	maxCellName     = 32
 	maxUserName     = 128
 	maxLockName     = 256
 	maxWorkflowName = 64
-	// maxShardBound is the length of a bound of a range in hexadecimal digits: 8 bytes, the length of a hashed keyspace id.
+	// maxShardBound is the maximum number of hex digits in a key range bound. It corresponds to an 8-byte hashed keyspace ID.
 	maxShardBound = 16
 )
 
-// reservedNames are databases of the servers themselves; compared without regard to case.
+// reservedName reports whether name is reserved by the server or by Pelorus, ignoring case.
 func reservedName(name string) bool {
 	switch strings.ToLower(name) {
 	case "mysql", "sys", "information_schema", "performance_schema", "_pelorus", "dual":
@@ -33,19 +33,18 @@ func reservedName(name string) bool {
 	return false
 }
 
-// ValidateKeyspaceName says whether name can be a keyspace: 1 to 48 letters, digits or underscores, and no database that
-// belongs to the servers.
+// ValidateKeyspaceName checks that name has 1 to 48 letters, digits or underscores and is not a reserved database name.
 func ValidateKeyspaceName(name string) error {
 	if name == "" || len(name) > maxKeyspaceName || !allBytes(name, isWordByte) {
 		return fmt.Errorf("keyspace name %q: use 1 to %d letters, digits or underscores: %w", name, maxKeyspaceName, ErrInvalid)
 	}
 	if reservedName(name) {
-		return fmt.Errorf("keyspace name %q belongs to the servers themselves: %w", name, ErrInvalid)
+		return fmt.Errorf("keyspace name %q is a reserved database name: %w", name, ErrInvalid)
 	}
 	return nil
 }
 
-// ValidateCellName says whether name can be a cell: 1 to 32 letters, digits or underscores.
+// ValidateCellName checks that name has 1 to 32 letters, digits or underscores.
 func ValidateCellName(name string) error {
 	if name == "" || len(name) > maxCellName || !allBytes(name, isWordByte) {
 		return fmt.Errorf("cell name %q: use 1 to %d letters, digits or underscores: %w", name, maxCellName, ErrInvalid)
@@ -53,7 +52,7 @@ func ValidateCellName(name string) error {
 	return nil
 }
 
-// ValidateUserName says whether name can log in: 1 to 128 bytes, none of them a control character or a slash.
+// ValidateUserName checks that name has 1 to 128 bytes and contains no control character or slash.
 func ValidateUserName(name string) error {
 	ok := func(c byte) bool { return c >= 0x20 && c != 0x7f && c != '/' }
 	if name == "" || len(name) > maxUserName || !allBytes(name, ok) {
@@ -62,21 +61,20 @@ func ValidateUserName(name string) error {
 	return nil
 }
 
-// ValidateShardName says whether name is a range of keyspace ids: "0" or "-" for all, or START-END in lower case
-// hexadecimal with whole bytes, either side open.
+// ValidateShardName checks that name is a key range. It is either "0" or "-" for the full range, or START-END with whole bytes in lowercase hexadecimal. Either bound may be omitted.
 func ValidateShardName(name string) error {
 	_, _, err := ShardBounds(name)
 	return err
 }
 
-// ShardBounds returns the range that a shard's name stands for: start is inclusive, end exclusive; empty is open.
+// ShardBounds returns the key range [start, end) of a shard name. An empty bound is unbounded.
 func ShardBounds(name string) (start, end []byte, err error) {
 	if name == "0" || name == "-" {
 		return nil, nil, nil
 	}
 	from, to, found := strings.Cut(name, "-")
 	if !found {
-		return nil, nil, fmt.Errorf("shard name %q: write a range such as -80, 40-80 or 80-, or 0 for all: %w", name, ErrInvalid)
+		return nil, nil, fmt.Errorf("shard name %q: use a key range such as -80, 40-80 or 80-, or 0 for the full range: %w", name, ErrInvalid)
 	}
 	if start, err = shardBound(name, from); err != nil {
 		return nil, nil, err
@@ -92,16 +90,16 @@ func ShardBounds(name string) (start, end []byte, err error) {
 
 func shardBound(name, digits string) ([]byte, error) {
 	if len(digits) > maxShardBound {
-		return nil, fmt.Errorf("shard name %q: a bound has at most %d digits: %w", name, maxShardBound, ErrInvalid)
+		return nil, fmt.Errorf("shard name %q: a bound must not exceed %d digits: %w", name, maxShardBound, ErrInvalid)
 	}
 	b, err := hex.DecodeString(digits)
 	if err != nil || digits != strings.ToLower(digits) {
-		return nil, fmt.Errorf("shard name %q: %q is not whole bytes in lower case hexadecimal: %w", name, digits, ErrInvalid)
+		return nil, fmt.Errorf("shard name %q: %q must be an even number of lowercase hexadecimal digits: %w", name, digits, ErrInvalid)
 	}
 	return b, nil
 }
 
-// ShardsOverlap says whether two shards' ranges have a keyspace id in common. Names that are no range overlap nothing.
+// ShardsOverlap reports whether the key ranges of two shards intersect. It returns false if either name is invalid.
 func ShardsOverlap(a, b string) bool {
 	as, ae, errA := ShardBounds(a)
 	bs, be, errB := ShardBounds(b)
@@ -112,14 +110,14 @@ func ShardsOverlap(a, b string) bool {
 	return !before(ae, bs) && !before(be, as)
 }
 
-// Alias makes the alias of a tablet of its cell and number.
+// Alias returns the tablet alias CELL-UID.
 func Alias(cell string, uid uint32) string { return cell + "-" + strconv.FormatUint(uint64(uid), 10) }
 
-// ParseAlias takes an alias CELL-UID apart.
+// ParseAlias splits a tablet alias of the form CELL-UID.
 func ParseAlias(alias string) (cell string, uid uint32, err error) {
 	i := strings.LastIndexByte(alias, '-')
 	if i < 0 {
-		return "", 0, fmt.Errorf("tablet alias %q: write CELL-NUMBER, such as zone1-101: %w", alias, ErrInvalid)
+		return "", 0, fmt.Errorf("tablet alias %q: expected CELL-NUMBER, such as zone1-101: %w", alias, ErrInvalid)
 	}
 	if err := ValidateCellName(alias[:i]); err != nil {
 		return "", 0, fmt.Errorf("tablet alias %q: %w", alias, err)
@@ -131,21 +129,21 @@ func ParseAlias(alias string) (cell string, uid uint32, err error) {
 	return alias[:i], uint32(n), nil
 }
 
-// ValidateWorkflowID says whether id is KEYSPACE.NAME: the name has 1 to 64 letters, digits, underscores or hyphens.
+// ValidateWorkflowID checks that id has the form KEYSPACE.NAME, where NAME has 1 to 64 letters, digits, underscores or hyphens.
 func ValidateWorkflowID(id string) error {
 	keyspace, name, found := strings.Cut(id, ".")
 	ok := func(c byte) bool { return isWordByte(c) || c == '-' }
 	if !found || name == "" || len(name) > maxWorkflowName || !allBytes(name, ok) {
-		return fmt.Errorf("workflow %.80q: write KEYSPACE.NAME with a name of 1 to %d letters, digits, underscores or hyphens: %w", id, maxWorkflowName, ErrInvalid)
+		return fmt.Errorf("workflow %.80q: expected KEYSPACE.NAME with a name of 1 to %d letters, digits, underscores or hyphens: %w", id, maxWorkflowName, ErrInvalid)
 	}
 	return ValidateKeyspaceName(keyspace)
 }
 
-// ParseShardPath takes KEYSPACE/SHARD apart.
+// ParseShardPath splits and validates KEYSPACE/SHARD.
 func ParseShardPath(path string) (keyspace, shard string, err error) {
 	keyspace, shard, found := strings.Cut(path, "/")
 	if !found {
-		return "", "", fmt.Errorf("shard %q: write KEYSPACE/SHARD: %w", path, ErrInvalid)
+		return "", "", fmt.Errorf("shard %q: expected KEYSPACE/SHARD: %w", path, ErrInvalid)
 	}
 	if err := ValidateKeyspaceName(keyspace); err != nil {
 		return "", "", err
@@ -153,17 +151,19 @@ func ParseShardPath(path string) (keyspace, shard string, err error) {
 	return keyspace, shard, ValidateShardName(shard)
 }
 
-// ShardLock is the name of a shard's lock: whoever changes its record or its servers holds it.
+// ShardLock returns the name of the lock that must be held to change a shard's record or servers.
 func ShardLock(keyspace, shard string) string { return "shards/" + keyspace + "/" + shard }
 
-// RowsClaim is what each workflow claims that moves the rows of a shard.
+// RowsClaim returns the exclusive claim that a workflow holds while it moves a shard's rows.
 func RowsClaim(keyspace, shard string) string { return "rows of " + keyspace + "/" + shard }
 
-// RecoveryClaim is what each recovery of a shard claims in the journal of workflows, so that there is one at a time.
-func RecoveryClaim(keyspace, shard string) string { return RecoveryClaims + keyspace + "/" + shard }
+// RecoveryClaim returns the exclusive claim that a recovery workflow holds, so that a shard has only one recovery at a time.
+func RecoveryClaim(keyspace, shard string) string {
+	return RecoveryClaimPrefix + keyspace + "/" + shard
+}
 
-// RecoveryClaims begins all such claims.
-const RecoveryClaims = "recovery "
+// RecoveryClaimPrefix is the common prefix of all recovery claims.
+const RecoveryClaimPrefix = "recovery "
 
 func validateLockName(name string) error {
 	ok := func(c byte) bool { return c > 0x20 && c < 0x7f }
@@ -176,7 +176,7 @@ func validateLockName(name string) error {
 func validateNodeName(name string) error {
 	ok := func(c byte) bool { return c >= 0x20 && c != 0x7f }
 	if name == "" || len(name) > maxLockName || !allBytes(name, ok) {
-		return fmt.Errorf("name of a control node %q: use 1 to %d bytes without control characters: %w", name, maxLockName, ErrInvalid)
+		return fmt.Errorf("control node name %q: use 1 to %d bytes without control characters: %w", name, maxLockName, ErrInvalid)
 	}
 	return nil
 }
@@ -194,24 +194,24 @@ func allBytes(s string, ok func(byte) bool) bool {
 	return true
 }
 
-// Keys. They are paths without a leading slash; a Store puts the cluster's prefix before them.
+// Keys are paths without a leading slash. The Store prepends the cluster prefix.
 const (
-	cellsPrefix     = "cells/"
-	namesPrefix     = "names/"
-	keyspacesPrefix = "keyspaces/"
-	tabletsPrefix   = "tablets/"
-	usersPrefix     = "users/"
-	locksPrefix     = "locks/"
-	reparentsPrefix = "reparents/"
-	leasesPrefix    = "leases/"
-	barsPrefix      = "bars/"
-	movementsPrefix = "movements/"
-	// announcedKey changes with each movement that is new.
-	announcedKey    = "announced"
+	cellsPrefix       = "cells/"
+	namesPrefix       = "names/"
+	keyspacesPrefix   = "keyspaces/"
+	tabletsPrefix     = "tablets/"
+	usersPrefix       = "users/"
+	locksPrefix       = "locks/"
+	reparentsPrefix   = "reparents/"
+	leasesPrefix      = "leases/"
+	leaseBlocksPrefix = "bars/"
+	movementsPrefix   = "movements/"
+	// lastMovementKey is rewritten whenever a movement record is created.
+	lastMovementKey = "announced"
 	nodesPrefix     = "nodes/"
 	policyKey       = "orchestrator_policy"
 	routingRulesKey = "routing_rules"
-	// An open workflow's record is moved below finishedPrefix by the transaction that makes it final and drops its claims.
+	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix and releases its claims.
 	workflowsPrefix = "workflows/"
 	openPrefix      = workflowsPrefix + "open/"
 	finishedPrefix  = workflowsPrefix + "finished/"
@@ -243,14 +243,14 @@ func finishedKey(id string, createdAt time.Time) string {
 func nodeKey(name string) string             { return nodesPrefix + name }
 func movementKey(workflow string) string     { return movementsPrefix + workflow }
 func leaseKey(keyspace, shard string) string { return leasesPrefix + keyspace + "/" + shard }
-func barKey(keyspace, shard string, term uint64) string {
-	return fmt.Sprintf("%s%s/%s/%d", barsPrefix, keyspace, shard, term)
+func leaseBlockKey(keyspace, shard string, term uint64) string {
+	return fmt.Sprintf("%s%s/%s/%d", leaseBlocksPrefix, keyspace, shard, term)
 }
 func reparentKey(keyspace, shard string) string {
 	return reparentsPrefix + keyspace + "/" + shard
 }
 
-// keyKind says what record a key below a keyspace holds.
+// keyKind identifies the type of record stored at a key under a keyspace.
 type keyKind uint8
 
 const (
@@ -261,7 +261,7 @@ const (
 	kindTablet
 )
 
-// parseKeyspaceKey takes a key below keyspaces/ apart; shard and alias are empty where the kind has none.
+// parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to the kind.
 func parseKeyspaceKey(key string) (kind keyKind, keyspace, shard, alias string) {
 	parts := strings.Split(strings.TrimPrefix(key, keyspacesPrefix), "/")
 	switch {

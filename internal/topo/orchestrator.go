@@ -14,24 +14,24 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Limits of the policy's record; with the lengths of their texts it stays far under what the store takes.
+// Limits on the entries of the policy record. Together with the limits on text lengths, they keep it well below the store's size limit.
 const (
-	maxModes      = 1024
-	maxWindows    = 1024
-	maxClearances = 4096
+	maxModes        = 1024
+	maxWindows      = 1024
+	maxRecoveryAcks = 4096
 )
 
-// Policy returns what people have decided about the orchestrator, and its revision; an empty one and 0 before anybody did.
+// Policy returns the operator-defined orchestrator policy and its revision. If none is set, it returns an empty policy and 0.
 func (t *Topo) Policy(ctx context.Context) (*orchv1.Policy, int64, error) {
 	rec := new(orchv1.Policy)
-	rev, err := t.read(ctx, "the orchestrator's policy", policyKey, rec)
+	rev, err := t.read(ctx, "orchestrator policy", policyKey, rec)
 	if errors.Is(err, ErrNotFound) {
 		return new(orchv1.Policy), 0, nil
 	}
 	return rec, rev, err
 }
 
-// UpdatePolicy changes the policy as it stands; fn may be called again if somebody else was faster. Its error is returned as it is.
+// UpdatePolicy applies fn to the policy and writes it, retrying on conflict. An error from fn is returned unchanged.
 func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) error {
 	for {
 		rec, rev, err := t.Policy(ctx)
@@ -41,20 +41,19 @@ func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) 
 		if err := fn(rec); err != nil {
 			return err
 		}
-		if len(rec.Modes) > maxModes || len(rec.Windows) > maxWindows || len(rec.Clearances) > maxClearances {
-			return fmt.Errorf("the orchestrator's policy: at most %d modes, %d windows and %d clearances: %w", maxModes, maxWindows, maxClearances, ErrInvalid)
+		if len(rec.Modes) > maxModes || len(rec.Windows) > maxWindows || len(rec.Clearances) > maxRecoveryAcks {
+			return fmt.Errorf("orchestrator policy is limited to %d modes, %d maintenance windows and %d recovery acknowledgements: %w", maxModes, maxWindows, maxRecoveryAcks, ErrInvalid)
 		}
-		if _, err = t.write(ctx, "the orchestrator's policy", policyKey, rec, rev); !errors.Is(err, ErrConflict) {
+		if _, err = t.write(ctx, "orchestrator policy", policyKey, rec, rev); !errors.Is(err, ErrConflict) {
 			return err
 		}
 	}
 }
 
-// WatchPolicy sends the policy at once, an empty one if there is none, and after each change, until ctx ends. A record that cannot be decoded
-// is shown as it was before; if there was none before, nothing is sent: nobody knows then what is forbidden.
+// WatchPolicy sends the policy, which is empty if none is set, initially and after each change until ctx ends. If the record cannot be decoded, it sends the previous version. Without a previous version it sends nothing, because the restrictions are then unknown.
 func (t *Topo) WatchPolicy(ctx context.Context) <-chan *orchv1.Policy {
 	records := newDecoder[orchv1.Policy](t.log)
-	return views(ctx, t.follow(ctx, policyKey), func(s snapshot) (*orchv1.Policy, bool) {
+	return views(ctx, t.watchPrefix(ctx, policyKey), func(s snapshot) (*orchv1.Policy, bool) {
 		kv, ok := s.kvs[policyKey]
 		if !ok {
 			return new(orchv1.Policy), true
@@ -64,7 +63,7 @@ func (t *Topo) WatchPolicy(ctx context.Context) <-chan *orchv1.Policy {
 	})
 }
 
-// RegisterNode puts a control node's record, which vanishes with the lease. A record of an earlier lease of the same name is replaced.
+// RegisterNode writes a control node's record, which is deleted when the lease expires. It replaces any earlier record with the same name.
 func (t *Topo) RegisterNode(ctx context.Context, rec *orchv1.ControlNode, lease LeaseID) error {
 	if err := validateNodeName(rec.GetName()); err != nil {
 		return err
@@ -81,7 +80,7 @@ func (t *Topo) RegisterNode(ctx context.Context, rec *orchv1.ControlNode, lease 
 	return nil
 }
 
-// Nodes returns the control nodes that are registered, in order of name.
+// Nodes returns the registered control nodes, sorted by name.
 func (t *Topo) Nodes(ctx context.Context) ([]*orchv1.ControlNode, error) {
 	kvs, _, err := t.List(ctx, nodesPrefix)
 	if err != nil {
@@ -91,49 +90,49 @@ func (t *Topo) Nodes(ctx context.Context) ([]*orchv1.ControlNode, error) {
 	for _, kv := range kvs {
 		rec := new(orchv1.ControlNode)
 		if err := proto.Unmarshal(kv.Value, rec); err != nil {
-			return nil, fmt.Errorf("decode the record of a control node, %s: %w", kv.Key, err)
+			return nil, fmt.Errorf("decode control node record %s: %w", kv.Key, err)
 		}
 		out = append(out, rec)
 	}
 	return out, nil
 }
 
-// WatchNodes sends the control nodes that are registered, in order of name, at once and after each change, until ctx ends.
+// WatchNodes sends the registered control nodes, sorted by name, initially and after each change until ctx ends.
 func (t *Topo) WatchNodes(ctx context.Context) <-chan []*orchv1.ControlNode {
 	records := newDecoder[orchv1.ControlNode](t.log)
-	return views(ctx, t.follow(ctx, nodesPrefix), func(s snapshot) ([]*orchv1.ControlNode, bool) {
+	return views(ctx, t.watchPrefix(ctx, nodesPrefix), func(s snapshot) ([]*orchv1.ControlNode, bool) {
 		out := make([]*orchv1.ControlNode, 0, len(s.kvs))
 		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
 			if rec := records.get(s.kvs[key]); rec != nil {
 				out = append(out, rec)
 			}
 		}
-		records.forget(s.kvs)
+		records.prune(s.kvs)
 		return out, true
 	})
 }
 
-// WorkflowsView is all workflows as they stood at a revision, under the same rule as KeyspaceView.
+// WorkflowsView is an immutable snapshot of all workflows at one revision.
 type WorkflowsView struct {
-	// Open holds the workflows that are not final, by id; Finished the final ones, those of an id oldest first.
+	// Open holds the unfinished workflows by ID. Finished holds the finished ones, oldest first for each ID.
 	Open     map[string]*workflowv1.Workflow
 	Finished []Finished
-	// Claims says which workflow has claimed something.
+	// Claims maps each claim to the ID of the workflow that holds it.
 	Claims   map[string]string
 	Revision int64
 }
 
-// Finished is a final workflow in a view. Record is the same in one view and the next as long as it has not changed.
+// Finished is a finished workflow in a view. Successive views share the Record pointer while the record is unchanged.
 type Finished struct {
 	Record *workflowv1.Workflow
-	// Revision is that of the write that made it so: of two, that which ended later has the greater one, whatever the clocks say.
+	// Revision is the revision of the write that finished the workflow. It orders workflows by completion independently of clocks.
 	Revision int64
 }
 
-// WatchWorkflows sends all workflows at once, and after each change, until ctx ends. Changes come merged to a receiver that is busy.
+// WatchWorkflows sends all workflows initially and after each change until ctx ends. Changes are coalesced for a slow receiver.
 func (t *Topo) WatchWorkflows(ctx context.Context) <-chan *WorkflowsView {
 	records := newDecoder[workflowv1.Workflow](t.log)
-	return views(ctx, t.follow(ctx, workflowsPrefix), func(s snapshot) (*WorkflowsView, bool) {
+	return views(ctx, t.watchPrefix(ctx, workflowsPrefix), func(s snapshot) (*WorkflowsView, bool) {
 		v := &WorkflowsView{Open: map[string]*workflowv1.Workflow{}, Claims: map[string]string{}, Revision: s.revision}
 		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
 			kv := s.kvs[key]
@@ -145,7 +144,7 @@ func (t *Topo) WatchWorkflows(ctx context.Context) <-chan *WorkflowsView {
 				v.Finished = append(v.Finished, Finished{Record: rec, Revision: kv.ModRevision})
 			}
 		}
-		records.forget(s.kvs)
+		records.prune(s.kvs)
 		return v, true
 	})
 }

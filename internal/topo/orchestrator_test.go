@@ -27,7 +27,7 @@ func TestPolicy(t *testing.T) {
 	must(t, tp.UpdatePolicy(ctx, observe("ann")))
 	refused := errors.New("no")
 	wantErr(t, tp.UpdatePolicy(ctx, func(*orchv1.Policy) error { return refused }), refused)
-	// Somebody else changes it between reading and writing.
+	// Another writer changes the policy between the read and the write.
 	first := true
 	must(t, tp.UpdatePolicy(ctx, func(p *orchv1.Policy) error {
 		if first {
@@ -48,7 +48,7 @@ func TestPolicy(t *testing.T) {
 	}), topo.ErrInvalid)
 }
 
-func TestNodesVanishWithTheirLease(t *testing.T) {
+func TestNodeRecordExpiresWithLease(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	views := tp.WatchNodes(ctx)
@@ -64,7 +64,7 @@ func TestNodesVanishWithTheirLease(t *testing.T) {
 		t.Errorf("nodes %v", nodes)
 	}
 	must(t, tp.Revoke(ctx, id))
-	await(t, views, "its end", func(n []*orchv1.ControlNode) bool { return len(n) == 0 })
+	await(t, views, "the node's removal", func(n []*orchv1.ControlNode) bool { return len(n) == 0 })
 }
 
 func TestWatchWorkflows(t *testing.T) {
@@ -79,7 +79,7 @@ func TestWatchWorkflows(t *testing.T) {
 	})
 	_, err = tp.FinishWorkflow(ctx, w, rev)
 	must(t, err)
-	await(t, views, "its end", func(v *topo.WorkflowsView) bool {
+	await(t, views, "the finished workflow", func(v *topo.WorkflowsView) bool {
 		return len(v.Open) == 0 && len(v.Claims) == 0 && len(v.Finished) == 1 && proto.Equal(v.Finished[0].Record, w) && v.Finished[0].Revision > rev
 	})
 }

@@ -13,13 +13,13 @@ import (
 )
 
 var (
-	// ErrNotEmpty refuses to delete a record that others depend on.
+	// ErrNotEmpty is returned when deleting a record that other records depend on.
 	ErrNotEmpty = errors.New("not empty")
-	// ErrExists refuses to create what is there already.
+	// ErrExists is returned when creating a record that already exists.
 	ErrExists = errors.New("already exists")
 )
 
-// existsOr names the reason of a conflict where only "must not exist" was compared; the conflict stays visible.
+// existsOr adds ErrExists to an ErrConflict from a transaction whose only conditions were that keys do not exist.
 func existsOr(err error) error {
 	if errors.Is(err, ErrConflict) {
 		return fmt.Errorf("%w (%w)", ErrExists, err)
@@ -50,7 +50,7 @@ func (t *Topo) Keyspace(ctx context.Context, name string) (*topov1.Keyspace, int
 	return rec, rev, nil
 }
 
-// CreateKeyspace puts a new keyspace; ErrExists if there is one of that name.
+// CreateKeyspace creates a keyspace. It returns ErrExists if the name is in use.
 func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
 	name := rec.GetName()
 	if err := ValidateKeyspaceName(name); err != nil {
@@ -67,15 +67,15 @@ func (t *Topo) CreateKeyspace(ctx context.Context, rec *topov1.Keyspace) error {
 	return nil
 }
 
-// PutKeyspace changes a keyspace's record as it stood at rev.
+// PutKeyspace writes a keyspace record if it is still at revision rev.
 func (t *Topo) PutKeyspace(ctx context.Context, rec *topov1.Keyspace, rev int64) (int64, error) {
 	if rev == 0 {
-		return 0, fmt.Errorf("change keyspace %s: the revision read is missing: %w", rec.GetName(), ErrInvalid)
+		return 0, fmt.Errorf("update keyspace %s: a nonzero revision is required: %w", rec.GetName(), ErrInvalid)
 	}
 	return t.write(ctx, "keyspace "+rec.GetName(), keyspaceKey(rec.GetName()), rec, rev)
 }
 
-// UpdateKeyspace changes a keyspace's record by fn, again after a conflict. An error of fn ends it.
+// UpdateKeyspace applies fn to a keyspace record and writes it, retrying on conflict. An error from fn aborts the update.
 func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.Keyspace) error) error {
 	return retry(ctx, "keyspace "+name, func() error {
 		rec, rev, err := t.Keyspace(ctx, name)
@@ -90,12 +90,12 @@ func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.
 	})
 }
 
-// DeleteKeyspace removes a keyspace and its vschema; ErrNotEmpty while it has shards or tablets.
+// DeleteKeyspace deletes a keyspace and its vschema. It returns ErrNotEmpty if the keyspace has shards or tablets.
 //
-// CreateShard touches the keyspace's name key, so that no shard can slip in between the look and the deletion.
+// CreateShard rewrites the keyspace's name key, so no shard can be created between the check and the deletion.
 func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 	return retry(ctx, "keyspace "+name, func() error {
-		mark, err := t.Get(ctx, nameKey(name))
+		nameKV, err := t.Get(ctx, nameKey(name))
 		if err != nil {
 			return fmt.Errorf("delete keyspace %s: %w", name, err)
 		}
@@ -106,7 +106,7 @@ func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 		if len(kvs) > 0 {
 			return fmt.Errorf("delete keyspace %s: it still has shards or tablets: %w", name, ErrNotEmpty)
 		}
-		_, err = t.Txn(ctx, []Cmp{{Key: nameKey(name), Revision: mark.ModRevision}}, []Op{
+		_, err = t.Txn(ctx, []Cmp{{Key: nameKey(name), Revision: nameKV.ModRevision}}, []Op{
 			{Key: keyspaceKey(name), Delete: true},
 			{Key: vschemaKey(name), Delete: true},
 			{Key: nameKey(name), Delete: true},
@@ -134,7 +134,7 @@ func (t *Topo) Shards(ctx context.Context, keyspace string) ([]*topov1.Shard, er
 
 // CompareShards orders shard names by their ranges: by start, then by end, then by name.
 func CompareShards(a, b string) int {
-	as, ae, _ := ShardBounds(a) // what is no range sorts as all
+	as, ae, _ := ShardBounds(a) // an invalid name sorts as the full range
 	bs, be, _ := ShardBounds(b)
 	if c := bytes.Compare(as, bs); c != 0 {
 		return c
@@ -161,7 +161,7 @@ func (t *Topo) Shard(ctx context.Context, keyspace, shard string) (*topov1.Shard
 	return rec, rev, nil
 }
 
-// CreateShard puts a new shard; ErrExists if it exists, ErrNotFound without its keyspace.
+// CreateShard creates a shard. It returns ErrExists if the shard exists, or ErrNotFound if the keyspace does not.
 func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 	ks, shard := rec.GetKeyspace(), rec.GetName()
 	if err := ValidateShardName(shard); err != nil {
@@ -172,9 +172,9 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 		return err
 	}
 	return retry(ctx, "shard "+ks+"/"+shard, func() error {
-		mark, err := t.Get(ctx, nameKey(ks))
+		nameKV, err := t.Get(ctx, nameKey(ks))
 		if err != nil {
-			return fmt.Errorf("create shard %s/%s: its keyspace: %w", ks, shard, err)
+			return fmt.Errorf("create shard %s/%s: read keyspace: %w", ks, shard, err)
 		}
 		if _, err := t.Get(ctx, shardKey(ks, shard)); !errors.Is(err, ErrNotFound) {
 			if err == nil {
@@ -182,22 +182,22 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 			}
 			return fmt.Errorf("create shard %s/%s: %w", ks, shard, err)
 		}
-		cmps := []Cmp{{Key: shardKey(ks, shard)}, {Key: nameKey(ks), Revision: mark.ModRevision}}
+		cmps := []Cmp{{Key: shardKey(ks, shard)}, {Key: nameKey(ks), Revision: nameKV.ModRevision}}
 		_, err = t.Txn(ctx, cmps, []Op{op, {Key: nameKey(ks), Value: []byte{}}})
 		return err
 	})
 }
 
-// Change is a part of a transaction: what it depends on, and what it does.
+// Change is a set of conditions and operations to include in a transaction.
 type Change struct {
 	If []Cmp
 	Do []Op
 }
 
-// ShardChange is the change of a shard's record as it stood at rev.
+// ShardChange returns a Change that writes a shard record if it is still at revision rev.
 func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	if rev == 0 {
-		return Change{}, fmt.Errorf("change shard %s/%s: the revision read is missing: %w", rec.GetKeyspace(), rec.GetName(), ErrInvalid)
+		return Change{}, fmt.Errorf("update shard %s/%s: a nonzero revision is required: %w", rec.GetKeyspace(), rec.GetName(), ErrInvalid)
 	}
 	key := shardKey(rec.GetKeyspace(), rec.GetName())
 	op, err := encode(key, rec)
@@ -207,20 +207,20 @@ func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	return Change{If: []Cmp{{Key: key, Revision: rev}}, Do: []Op{op}}, nil
 }
 
-// PutShard changes a shard's record as it stood at rev. Further comparisons, such as those of a Lock, may be added.
-func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, also ...Cmp) (int64, error) {
+// PutShard writes a shard record if it is still at revision rev and conds, such as Lock.Cmp, hold.
+func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, conds ...Cmp) (int64, error) {
 	change, err := ShardChange(rec, rev)
 	if err != nil {
 		return 0, err
 	}
-	newRev, err := t.Txn(ctx, append(change.If, also...), change.Do)
+	newRev, err := t.Txn(ctx, append(change.If, conds...), change.Do)
 	if err != nil {
 		return 0, fmt.Errorf("write shard %s/%s: %w", rec.GetKeyspace(), rec.GetName(), err)
 	}
 	return newRev, nil
 }
 
-// UpdateShard changes a shard's record by fn, again after a conflict. An error of fn ends it.
+// UpdateShard applies fn to a shard record and writes it, retrying on conflict. An error from fn aborts the update.
 func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(*topov1.Shard) error) error {
 	return retry(ctx, "shard "+keyspace+"/"+shard, func() error {
 		rec, rev, err := t.Shard(ctx, keyspace, shard)
@@ -235,7 +235,7 @@ func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(
 	})
 }
 
-// DeleteShard removes a shard's record as it stood at rev; ErrNotEmpty while tablets are registered in it.
+// DeleteShard deletes a shard record if it is still at revision rev. It returns ErrNotEmpty if the shard has tablets.
 func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int64) error {
 	kvs, _, err := t.List(ctx, shardPrefix(keyspace, shard)+"tablets/")
 	if err != nil {
@@ -247,27 +247,27 @@ func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int6
 	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
 }
 
-// MarkReparent writes, while the lock is held, that a shard's servers are about to be fenced or cut off.
+// MarkReparent records that a shard's servers are about to be fenced or disconnected. It fails unless the lock is still held.
 func (t *Topo) MarkReparent(ctx context.Context, rec *topov1.Reparent, held Cmp) error {
 	op, err := encode(reparentKey(rec.GetKeyspace(), rec.GetShard()), rec)
 	if err != nil {
 		return err
 	}
 	if _, err := t.Txn(ctx, []Cmp{held}, []Op{op}); err != nil {
-		return fmt.Errorf("mark the reparent of %s/%s: %w", rec.GetKeyspace(), rec.GetShard(), err)
+		return fmt.Errorf("write reparent marker of %s/%s: %w", rec.GetKeyspace(), rec.GetShard(), err)
 	}
 	return nil
 }
 
-// UnmarkReparent takes the mark away, while the lock is held.
+// UnmarkReparent deletes the reparent marker. It fails unless the lock is still held.
 func (t *Topo) UnmarkReparent(ctx context.Context, keyspace, shard string, held Cmp) error {
 	if _, err := t.Txn(ctx, []Cmp{held}, []Op{{Key: reparentKey(keyspace, shard), Delete: true}}); err != nil {
-		return fmt.Errorf("unmark the reparent of %s/%s: %w", keyspace, shard, err)
+		return fmt.Errorf("delete reparent marker of %s/%s: %w", keyspace, shard, err)
 	}
 	return nil
 }
 
-// Reparents returns the marks of all shards whose reparent is under way or was left in the middle.
+// Reparents returns the markers of all running or interrupted reparents.
 func (t *Topo) Reparents(ctx context.Context) ([]*topov1.Reparent, error) {
 	return listRecords[topov1.Reparent](ctx, t, "reparents", reparentsPrefix)
 }
@@ -282,8 +282,7 @@ func (t *Topo) VSchema(ctx context.Context, keyspace string) (*topov1.VSchema, i
 	return rec, rev, nil
 }
 
-// PutVSchema writes a keyspace's vschema as it stood at rev (0: there was none) and returns the new revision;
-// ErrNotFound without the keyspace.
+// PutVSchema writes a keyspace's vschema if it is still at revision rev, and returns the new revision. A rev of 0 creates it. The error is ErrNotFound if the keyspace does not exist.
 func (t *Topo) PutVSchema(ctx context.Context, keyspace string, rec *topov1.VSchema, rev int64) (int64, error) {
 	if _, err := t.Get(ctx, nameKey(keyspace)); err != nil {
 		return 0, fmt.Errorf("write vschema: keyspace %s: %w", keyspace, err)
@@ -291,7 +290,7 @@ func (t *Topo) PutVSchema(ctx context.Context, keyspace string, rec *topov1.VSch
 	return t.write(ctx, "vschema of "+keyspace, vschemaKey(keyspace), rec, rev)
 }
 
-// RoutingRules returns the routing rules and their revision; without any it returns an empty record and 0.
+// RoutingRules returns the routing rules and their revision. If none are set, it returns an empty record and 0.
 func (t *Topo) RoutingRules(ctx context.Context) (*topov1.RoutingRules, int64, error) {
 	rec := new(topov1.RoutingRules)
 	rev, err := t.read(ctx, "routing rules", routingRulesKey, rec)
@@ -304,18 +303,18 @@ func (t *Topo) RoutingRules(ctx context.Context) (*topov1.RoutingRules, int64, e
 	return rec, rev, nil
 }
 
-// PutRoutingRules writes the routing rules as they stood at rev (0: there were none).
+// PutRoutingRules writes the routing rules if they are still at revision rev. A rev of 0 creates them.
 func (t *Topo) PutRoutingRules(ctx context.Context, rec *topov1.RoutingRules, rev int64) (int64, error) {
 	return t.write(ctx, "routing rules", routingRulesKey, rec, rev)
 }
 
-// RoutingRulesChange is the change of the routing rules as they stood at rev (0: there were none).
+// RoutingRulesChange returns a Change that writes the routing rules if they are still at revision rev. A rev of 0 creates them.
 func RoutingRulesChange(rec *topov1.RoutingRules, rev int64) (Change, error) {
 	op, err := encode(routingRulesKey, rec)
 	return Change{If: []Cmp{{Key: routingRulesKey, Revision: rev}}, Do: []Op{op}}, err
 }
 
-// Users returns all users in order of name.
+// Users returns all users, sorted by name.
 func (t *Topo) Users(ctx context.Context) ([]*topov1.User, error) {
 	return listRecords[topov1.User](ctx, t, "users", usersPrefix)
 }
@@ -330,7 +329,7 @@ func (t *Topo) User(ctx context.Context, name string) (*topov1.User, int64, erro
 	return rec, rev, nil
 }
 
-// PutUser writes a user as it stood at rev (0: there was none).
+// PutUser writes a user if it is still at revision rev. A rev of 0 creates it.
 func (t *Topo) PutUser(ctx context.Context, rec *topov1.User, rev int64) (int64, error) {
 	if err := ValidateUserName(rec.GetName()); err != nil {
 		return 0, err
@@ -338,12 +337,12 @@ func (t *Topo) PutUser(ctx context.Context, rec *topov1.User, rev int64) (int64,
 	return t.write(ctx, "user "+rec.GetName(), userKey(rec.GetName()), rec, rev)
 }
 
-// DeleteUser removes a user as it stood at rev.
+// DeleteUser deletes a user if it is still at revision rev.
 func (t *Topo) DeleteUser(ctx context.Context, name string, rev int64) error {
 	return t.remove(ctx, "user "+name, userKey(name), rev)
 }
 
-// Cells returns all cells in order of name.
+// Cells returns all cells, sorted by name.
 func (t *Topo) Cells(ctx context.Context) ([]*topov1.Cell, error) {
 	return listRecords[topov1.Cell](ctx, t, "cells", cellsPrefix)
 }
@@ -358,7 +357,7 @@ func (t *Topo) Cell(ctx context.Context, name string) (*topov1.Cell, int64, erro
 	return rec, rev, nil
 }
 
-// PutCell writes a cell as it stood at rev (0: there was none).
+// PutCell writes a cell if it is still at revision rev. A rev of 0 creates it.
 func (t *Topo) PutCell(ctx context.Context, rec *topov1.Cell, rev int64) (int64, error) {
 	if err := ValidateCellName(rec.GetName()); err != nil {
 		return 0, err
@@ -366,7 +365,7 @@ func (t *Topo) PutCell(ctx context.Context, rec *topov1.Cell, rev int64) (int64,
 	return t.write(ctx, "cell "+rec.GetName(), cellKey(rec.GetName()), rec, rev)
 }
 
-// DeleteCell removes a cell as it stood at rev.
+// DeleteCell deletes a cell if it is still at revision rev.
 func (t *Topo) DeleteCell(ctx context.Context, name string, rev int64) error {
 	return t.remove(ctx, "cell "+name, cellKey(name), rev)
 }

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Serves says whether statements for tablets of a type go to a shard.
+// Serves reports whether the shard serves traffic for tablet type t.
 func Serves(rec *topov1.Shard, t topov1.TabletType) bool {
 	switch {
 	case rec.GetReads() != nil && t == topov1.TabletType_TABLET_TYPE_REPLICA:
@@ -19,8 +19,8 @@ func Serves(rec *topov1.Shard, t topov1.TabletType) bool {
 	return rec.GetServing()
 }
 
-// Serve says in a shard's record whether statements for tablets of some types go there. For other types it stays as it is.
-func Serve(rec *topov1.Shard, serves bool, types ...topov1.TabletType) {
+// SetServing sets in rec whether the shard serves traffic for the given tablet types. Other types are unaffected.
+func SetServing(rec *topov1.Shard, serves bool, types ...topov1.TabletType) {
 	next := func(t topov1.TabletType) bool {
 		if slices.Contains(types, t) {
 			return serves

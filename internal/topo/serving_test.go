@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestServe: what is said of one type of tablet changes nothing for the others, and a record in which all are alike says it once.
-func TestServe(t *testing.T) {
+// TestSetServing checks that tablet types are set independently and that Reads is nil when all types agree.
+func TestSetServing(t *testing.T) {
 	const primary, replica, rdonly = topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY
 	rec := &topov1.Shard{Serving: proto.Bool(true)}
 	for _, step := range []struct {
@@ -24,10 +24,10 @@ func TestServe(t *testing.T) {
 		{[]topov1.TabletType{rdonly, replica}, true, [3]bool{false, true, true}},
 		{[]topov1.TabletType{primary, replica, rdonly}, true, [3]bool{true, true, true}},
 	} {
-		topo.Serve(rec, step.serves, step.types...)
+		topo.SetServing(rec, step.serves, step.types...)
 		got := [3]bool{topo.Serves(rec, primary), topo.Serves(rec, replica), topo.Serves(rec, rdonly)}
 		if got != step.want || (rec.Reads == nil) != (got[0] == got[1] && got[1] == got[2]) {
-			t.Errorf("%v to %v: %v, want %v; the record says %v", step.types, step.serves, got, step.want, rec)
+			t.Errorf("%v to %v: %v, want %v; record: %v", step.types, step.serves, got, step.want, rec)
 		}
 	}
 }

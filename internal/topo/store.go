@@ -1,7 +1,6 @@
-// Package topo keeps the records of the cluster: cells, keyspaces, shards with their terms and primaries, tablets,
-// vschemas, routing rules, users. It knows how they are named, encoded, read, watched and changed by compare-and-put.
+// Package topo provides typed access to the cluster topology: cells, keyspaces, shards with their terms and primaries, tablets, vschemas, routing rules and users. It defines the key layout and encoding, and implements reads, watches and compare-and-swap updates.
 //
-// It does not decide anything about them, and it holds no state of its own: etcd does (topo/etcd; topo/mem in tests).
+// All state is in a Store, which is implemented by topo/etcd and, for tests, by topo/mem.
 package topo
 
 import (
@@ -10,35 +9,35 @@ import (
 	"time"
 )
 
-// Errors of a Store. Everything else means: unknown whether it happened.
+// Errors returned by a Store. After any other error, the outcome of the operation is unknown.
 var (
-	// ErrNotFound says that the key does not exist.
+	// ErrNotFound indicates that the key does not exist.
 	ErrNotFound = errors.New("not found")
-	// ErrConflict says that a comparison of a transaction did not hold; nothing was changed.
-	ErrConflict = errors.New("changed by somebody else")
-	// ErrCompacted says that a watch's start revision is gone: list again.
+	// ErrConflict indicates that a transaction's condition failed and nothing was changed.
+	ErrConflict = errors.New("modified concurrently")
+	// ErrCompacted indicates that a watch's start revision has been compacted. The caller must list again.
 	ErrCompacted = errors.New("revision compacted")
 )
 
-// KV is one key as it stood at a revision.
+// KV is a key and its value at one revision.
 type KV struct {
 	Key   string
 	Value []byte
-	// ModRevision is the revision of the last change; it is what a compare-and-put compares.
+	// ModRevision is the revision of the key's last modification. Transactions compare against it.
 	ModRevision int64
 	Lease       LeaseID
 }
 
-// LeaseID names a lease; 0 is none.
+// LeaseID identifies a lease. Zero means no lease.
 type LeaseID int64
 
-// Cmp is one comparison of a transaction: the key's ModRevision must equal Revision; 0 means the key must not exist.
+// Cmp is a transaction condition: the key's ModRevision must equal Revision. Zero requires that the key does not exist.
 type Cmp struct {
 	Key      string
 	Revision int64
 }
 
-// Op is one change of a transaction.
+// Op is a put or delete in a transaction.
 type Op struct {
 	Key    string
 	Value  []byte // nil with Delete
@@ -52,21 +51,19 @@ type Event struct {
 	Deleted bool
 }
 
-// Store is what Pelorus needs of etcd. Keys are paths without a leading slash; the store adds the cluster's prefix.
-// All methods are safe for concurrent use and end when ctx does.
+// Store is the subset of etcd that Pelorus uses. Keys are paths without a leading slash, and the store prepends the cluster prefix. All methods are safe for concurrent use and return when ctx is done.
 type Store interface {
 	Get(ctx context.Context, key string) (KV, error)
-	// List returns all keys with the prefix in order, and the revision of the store as of which they are true.
+	// List returns all keys with the prefix in sorted order, and the store revision of the read.
 	List(ctx context.Context, prefix string) ([]KV, int64, error)
-	// Txn applies all ops in order at one revision if all comparisons hold, or fails with ErrConflict. At most 100 ops.
+	// Txn atomically applies up to 100 ops, in order, if all comparisons hold. Otherwise it returns ErrConflict.
 	Txn(ctx context.Context, cmps []Cmp, ops []Op) (revision int64, err error)
-	// Watch sends the changes of keys with the prefix that are newer than revision, in batches of one revision each. The channel closes when ctx
-	// ends or the watch is lost; then list and watch again. A lost connection is retried inside.
+	// Watch sends the changes to keys with the prefix after revision, one batch per revision. It reconnects transparently. The channel is closed when ctx ends or the watch is lost, after which the caller must list and watch again.
 	Watch(ctx context.Context, prefix string, revision int64) (<-chan []Event, error)
-	// Grant makes a lease that ends ttl after the last KeepAlive; its keys are then deleted.
+	// Grant creates a lease that expires ttl after the last KeepAlive. Its keys are then deleted.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
 	KeepAlive(ctx context.Context, id LeaseID) (ttl time.Duration, err error)
-	// TimeToLive says how long a lease lives if it is not renewed, rounded down to seconds by etcd, and for how long it was granted.
+	// TimeToLive returns a lease's remaining TTL, which etcd rounds down to seconds, and its granted TTL.
 	TimeToLive(ctx context.Context, id LeaseID) (left, granted time.Duration, err error)
 	Revoke(ctx context.Context, id LeaseID) error
 	Close() error

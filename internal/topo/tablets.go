@@ -9,8 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Tablets returns the tablets of a shard in order of alias; an empty shard means all of the keyspace, an empty keyspace
-// all of the cluster.
+// Tablets returns the tablets of a shard, sorted by alias. An empty shard selects the whole keyspace, and an empty keyspace the whole cluster.
 func (t *Topo) Tablets(ctx context.Context, keyspace, shard string) ([]*topov1.Tablet, error) {
 	prefix := keyspacesPrefix
 	switch {
@@ -43,7 +42,7 @@ func (t *Topo) Tablet(ctx context.Context, keyspace, shard, alias string) (*topo
 	return rec, rev, nil
 }
 
-// TabletByAlias finds a tablet's record wherever it is.
+// TabletByAlias returns a tablet's record and revision, looking up its shard by alias.
 func (t *Topo) TabletByAlias(ctx context.Context, alias string) (*topov1.Tablet, int64, error) {
 	if _, _, err := ParseAlias(alias); err != nil {
 		return nil, 0, err
@@ -55,7 +54,7 @@ func (t *Topo) TabletByAlias(ctx context.Context, alias string) (*topov1.Tablet,
 	return t.Tablet(ctx, loc.GetKeyspace(), loc.GetShard(), alias)
 }
 
-// CreateTablet puts a new tablet and its locator; ErrExists if the alias is taken.
+// CreateTablet creates a tablet record and its locator. It returns ErrExists if the alias is in use.
 func (t *Topo) CreateTablet(ctx context.Context, rec *topov1.Tablet) error {
 	if err := validateTablet(rec); err != nil {
 		return err
@@ -71,28 +70,27 @@ func (t *Topo) CreateTablet(ctx context.Context, rec *topov1.Tablet) error {
 	return nil
 }
 
-// PutTablet changes a tablet's record as it stood at rev; keyspace, shard and alias must be those it was read from. Further
-// comparisons, such as those of locks, may be added.
-func (t *Topo) PutTablet(ctx context.Context, rec *topov1.Tablet, rev int64, also ...Cmp) (int64, error) {
+// PutTablet writes a tablet record if it is still at revision rev and conds, such as Lock.Cmp, hold. The keyspace, shard and alias must be unchanged.
+func (t *Topo) PutTablet(ctx context.Context, rec *topov1.Tablet, rev int64, conds ...Cmp) (int64, error) {
 	if err := validateTablet(rec); err != nil {
 		return 0, err
 	}
 	if rev == 0 {
-		return 0, fmt.Errorf("change tablet %s: the revision read is missing: %w", rec.GetAlias(), ErrInvalid)
+		return 0, fmt.Errorf("update tablet %s: a nonzero revision is required: %w", rec.GetAlias(), ErrInvalid)
 	}
 	ops, err := tabletOps(rec)
 	if err != nil {
 		return 0, err
 	}
 	key := tabletKey(rec.GetKeyspace(), rec.GetShard(), rec.GetAlias())
-	newRev, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, also...), ops)
+	newRev, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, conds...), ops)
 	if err != nil {
 		return 0, fmt.Errorf("write tablet %s: %w", rec.GetAlias(), err)
 	}
 	return newRev, nil
 }
 
-// UpdateTablet changes a tablet's record by fn, again after a conflict. An error of fn ends it.
+// UpdateTablet applies fn to a tablet record and writes it, retrying on conflict. An error from fn aborts the update.
 func (t *Topo) UpdateTablet(ctx context.Context, alias string, fn func(*topov1.Tablet) error) error {
 	return retry(ctx, "tablet "+alias, func() error {
 		rec, rev, err := t.TabletByAlias(ctx, alias)
@@ -107,10 +105,9 @@ func (t *Topo) UpdateTablet(ctx context.Context, alias string, fn func(*topov1.T
 	})
 }
 
-// RegisterTablet is what an agent does at start: it creates the record, or brings the existing one up to date. The type
-// of an existing record stays, because control decides it; fields of newer releases stay too. A tablet that moved to
-// another shard leaves the old one. It returns the record as it now stands. With stopped, for a server that was told to stay
-// down, there is no new record in a shard without one, which is ErrNotFound: both have been removed.
+// RegisterTablet creates or updates a tablet record at agent startup and returns the stored record. It preserves an existing tablet type, which the control nodes own, and fields from newer releases. A tablet that has changed shards is removed from the old one.
+//
+// stopped is true if the server was stopped on purpose. If neither the tablet nor its shard has a record in that case, both have been deleted, and RegisterTablet returns ErrNotFound instead of recreating the tablet.
 func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped bool) (*topov1.Tablet, error) {
 	if err := validateTablet(rec); err != nil {
 		return nil, err
@@ -121,7 +118,7 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 		if errors.Is(err, ErrNotFound) {
 			if stopped {
 				if _, _, err := t.Shard(ctx, rec.GetKeyspace(), rec.GetShard()); err != nil {
-					return fmt.Errorf("its server was told to stay down, so it waits for its shard to be there: %w", err)
+					return fmt.Errorf("a stopped tablet is not registered until its shard exists: %w", err)
 				}
 			}
 			stored = proto.Clone(rec).(*topov1.Tablet)
@@ -131,11 +128,11 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 			return err
 		}
 		oldKey := tabletKey(old.GetKeyspace(), old.GetShard(), old.GetAlias())
-		kept := old.Type
+		oldType := old.Type
 		stored = old
 		proto.Merge(stored, rec)
-		if kept != nil {
-			stored.Type = kept
+		if oldType != nil {
+			stored.Type = oldType
 		}
 		ops, err := tabletOps(stored)
 		if err != nil {
@@ -153,7 +150,7 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 	return stored, nil
 }
 
-// DeleteTablet removes a tablet's record and locator, whatever they say now.
+// DeleteTablet unconditionally deletes a tablet's record and locator.
 func (t *Topo) DeleteTablet(ctx context.Context, alias string) error {
 	return retry(ctx, "tablet "+alias, func() error {
 		rec, rev, err := t.TabletByAlias(ctx, alias)
@@ -169,7 +166,7 @@ func (t *Topo) DeleteTablet(ctx context.Context, alias string) error {
 	})
 }
 
-// tabletOps puts record and locator together, so that one is never there without the other.
+// tabletOps returns the operations that write a tablet's record and locator, which must always exist together.
 func tabletOps(rec *topov1.Tablet) ([]Op, error) {
 	record, err := encode(tabletKey(rec.GetKeyspace(), rec.GetShard(), rec.GetAlias()), rec)
 	if err != nil {
@@ -188,7 +185,7 @@ func validateTablet(rec *topov1.Tablet) error {
 		return err
 	}
 	if rec.GetCell() != cell || rec.GetUid() != uid {
-		return fmt.Errorf("tablet %s: its cell %q and number %d do not make that alias: %w", rec.GetAlias(), rec.GetCell(), rec.GetUid(), ErrInvalid)
+		return fmt.Errorf("tablet %s: cell %q and number %d do not match the alias: %w", rec.GetAlias(), rec.GetCell(), rec.GetUid(), ErrInvalid)
 	}
 	if err := ValidateKeyspaceName(rec.GetKeyspace()); err != nil {
 		return fmt.Errorf("tablet %s: %w", rec.GetAlias(), err)

@@ -10,33 +10,30 @@ import (
 )
 
 const (
-	// maxAttempts bounds a read-modify-write: each conflict means that another writer got through, and eight in a row
-	// on one record mean that two writers fight over it, which a ninth attempt does not cure.
+	// maxAttempts limits the retries of a read-modify-write. Each conflict means that another writer succeeded. Eight in a row indicate sustained contention that further retries will not resolve.
 	maxAttempts = 8
-	// maxRecord bounds an encoded record: etcd refuses requests over 1.5 MiB, and a transaction may hold a second one.
-	maxRecord = 1 << 20
+	// maxRecordSize limits the size of an encoded record. etcd rejects requests over 1.5 MiB, and a transaction may contain a second record.
+	maxRecordSize = 1 << 20
 )
 
-// Topo reads and changes the typed records of a Store. It is safe for concurrent use.
+// Topo reads and writes typed records in a Store. It is safe for concurrent use.
 //
-// Every read returns the record and the revision of its last change; every change takes the revision that the caller
-// has read and fails with ErrConflict if somebody else was faster. Records that are returned belong to the caller.
+// Reads return a record, which the caller owns, and its modification revision. Writes take that revision and fail with ErrConflict if the record has changed since.
 type Topo struct {
 	Store
 	log *slog.Logger
 }
 
-// New makes the typed layer over a store. The store stays the caller's to close.
+// New creates a Topo on top of store. The caller remains responsible for closing the store.
 func New(store Store) *Topo { return &Topo{Store: store, log: slog.Default()} }
 
-// WithLogger returns the same topology with its complaints (undecodable records, lost watches) sent to log.
+// WithLogger returns a copy of t that reports undecodable records and lost watches to log.
 func (t *Topo) WithLogger(log *slog.Logger) *Topo { return &Topo{Store: t.Store, log: log} }
 
-// Confirm asks the store for a key by a read that a majority of its members answers: nil says that what watches have shown is
-// current, but for what is under way to them.
+// Confirm performs a quorum read. If it succeeds, the watched views are current except for events still in transit.
 func (t *Topo) Confirm(ctx context.Context) error {
 	if _, err := t.Get(ctx, policyKey); err != nil && !errors.Is(err, ErrNotFound) {
-		return fmt.Errorf("confirm the records: %w", err)
+		return fmt.Errorf("confirm that the topology is reachable: %w", err)
 	}
 	return nil
 }
@@ -53,22 +50,22 @@ func (t *Topo) read(ctx context.Context, what, key string, rec proto.Message) (i
 	return kv.ModRevision, nil
 }
 
-// encode makes the op that puts rec at key. The encoding is deterministic, so equal records are equal bytes.
+// encode returns the Op that writes rec at key. The encoding is deterministic, so equal records have equal bytes.
 func encode(key string, rec proto.Message) (Op, error) {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(rec)
 	if err != nil {
 		return Op{}, fmt.Errorf("encode %s: %w (%w)", key, err, ErrInvalid)
 	}
-	if len(b) > maxRecord {
-		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w", key, len(b), maxRecord, ErrInvalid)
+	if len(b) > maxRecordSize {
+		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w", key, len(b), maxRecordSize, ErrInvalid)
 	}
 	if b == nil {
-		b = []byte{} // an empty record is a value; nil would be none
+		b = []byte{} // distinguish an empty record from no value
 	}
 	return Op{Key: key, Value: b}, nil
 }
 
-// write puts rec at key if the key's last change is rev (0: it must not exist) and returns the new revision.
+// write stores rec at key if the key is still at revision rev, and returns the new revision. A rev of 0 creates the key.
 func (t *Topo) write(ctx context.Context, what, key string, rec proto.Message, rev int64) (int64, error) {
 	op, err := encode(key, rec)
 	if err != nil {
@@ -81,7 +78,7 @@ func (t *Topo) write(ctx context.Context, what, key string, rec proto.Message, r
 	return newRev, nil
 }
 
-// remove deletes key if its last change is rev.
+// remove deletes key if it is still at revision rev.
 func (t *Topo) remove(ctx context.Context, what, key string, rev int64) error {
 	if _, err := t.Txn(ctx, []Cmp{{Key: key, Revision: rev}}, []Op{{Key: key, Delete: true}}); err != nil {
 		return fmt.Errorf("delete %s: %w", what, err)
@@ -89,7 +86,7 @@ func (t *Topo) remove(ctx context.Context, what, key string, rev int64) error {
 	return nil
 }
 
-// retry runs a read-modify-write until it is not disturbed, at most maxAttempts times.
+// retry repeats a read-modify-write while it returns ErrConflict, up to maxAttempts times.
 func retry(ctx context.Context, what string, attempt func() error) error {
 	for range maxAttempts {
 		err := attempt()
@@ -97,10 +94,10 @@ func retry(ctx context.Context, what string, attempt func() error) error {
 			return err
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("change %s: %w", what, ctx.Err())
+			return fmt.Errorf("update %s: %w", what, ctx.Err())
 		}
 	}
-	return fmt.Errorf("change %s: %d attempts met other writers: %w", what, maxAttempts, ErrConflict)
+	return fmt.Errorf("update %s: giving up after %d attempts: %w", what, maxAttempts, ErrConflict)
 }
 
 // decodeAll decodes every KV that keep accepts, in order.

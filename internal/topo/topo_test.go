@@ -61,7 +61,7 @@ func createKeyspace(t *testing.T, tp *topo.Topo, name string, shards ...string) 
 	}
 }
 
-func TestKeyspaceLife(t *testing.T) {
+func TestKeyspaceLifecycle(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	createKeyspace(t, tp, "shop", "80-", "-80")
@@ -92,7 +92,7 @@ func TestKeyspaceLife(t *testing.T) {
 	wantErr(t, err, topo.ErrNotFound)
 }
 
-func TestTabletLife(t *testing.T) {
+func TestTabletLifecycle(t *testing.T) {
 	tp, store := newTopo(t)
 	ctx := t.Context()
 	createKeyspace(t, tp, "shop", "-80", "80-")
@@ -106,7 +106,7 @@ func TestTabletLife(t *testing.T) {
 		rec.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
 		return nil
 	}))
-	// An agent that starts anew, in another shard, keeps the type that control gave it.
+	// An agent that restarts in another shard keeps its assigned tablet type.
 	moved := tablet("zone1-101", "shop", "80-")
 	moved.Host = proto.String("10.0.0.7")
 	got, err := tp.RegisterTablet(ctx, moved, true)
@@ -212,7 +212,7 @@ func TestVSchemaAndRules(t *testing.T) {
 	rules, rulesRev, err := tp.RoutingRules(ctx)
 	must(t, err)
 	if rulesRev != 0 || rules.GetJson() != "" {
-		t.Errorf("rules before the first: %v at %d", rules, rulesRev)
+		t.Errorf("initial rules: %v at %d", rules, rulesRev)
 	}
 	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: proto.String("{}")}, 0)
 	must(t, err)
@@ -242,7 +242,7 @@ func TestWatchKeyspace(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	createKeyspace(t, tp, "shop", "-80")
-	createKeyspace(t, tp, "shopping", "0") // its name begins with the other's
+	createKeyspace(t, tp, "shopping", "0") // shares a prefix with "shop"
 	views := tp.WatchKeyspace(ctx, "shop")
 	first := <-views
 	if first.Record == nil || len(first.Shards) != 1 || first.VSchema != "" || len(first.Tablets) != 0 {
@@ -258,7 +258,7 @@ func TestWatchKeyspace(t *testing.T) {
 	if len(first.Shards) != 1 {
 		t.Error("a view was changed after it was sent")
 	}
-	// A lost watch, here by compaction while the receiver is away, must not lose changes.
+	// No change may be missed when compaction ends the watch while the receiver is busy.
 	must(t, tp.DeleteTablet(ctx, "zone1-101"))
 	_, rev, err := store.List(ctx, "")
 	must(t, err)
@@ -281,7 +281,7 @@ func TestWatchKeepsUndecodableRecord(t *testing.T) {
 	_, err := store.Txn(ctx, nil, []topo.Op{{Key: "keyspaces/shop/shards/0/record", Value: []byte{0xff}}})
 	must(t, err)
 	if v := <-views; v.Shard.GetName() != "0" {
-		t.Fatalf("a broken record took the shard away: %+v", v)
+		t.Fatalf("a corrupt record removed the shard from the view: %+v", v)
 	}
 	cancel()
 	for range views {
@@ -337,20 +337,20 @@ func TestWatchGlobalAndNames(t *testing.T) {
 	}
 }
 
-// flaky is a store that can be cut off.
-type flaky struct {
+// flakyStore is a store that can simulate an outage.
+type flakyStore struct {
 	topo.Store
 	mu    sync.Mutex
 	down  bool
 	lists int
-	// cut ends the watches that are open; watched is closed when there is the first one.
-	cut     context.CancelFunc
-	watched chan struct{}
+	// cancelWatch ends the open watch. watched is closed when the first watch starts.
+	cancelWatch context.CancelFunc
+	watched     chan struct{}
 }
 
 var errDown = errors.New("store is down")
 
-func (f *flaky) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
+func (f *flakyStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.lists++
@@ -360,16 +360,16 @@ func (f *flaky) List(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 	return f.Store.List(ctx, prefix)
 }
 
-func (f *flaky) Watch(ctx context.Context, prefix string, rev int64) (<-chan []topo.Event, error) {
+func (f *flakyStore) Watch(ctx context.Context, prefix string, rev int64) (<-chan []topo.Event, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.down {
 		return nil, errDown
 	}
-	if f.cut == nil {
+	if f.cancelWatch == nil {
 		close(f.watched)
 	}
-	ctx, f.cut = context.WithCancel(ctx)
+	ctx, f.cancelWatch = context.WithCancel(ctx)
 	in, err := f.Store.Watch(ctx, prefix, rev)
 	if err != nil {
 		return nil, err
@@ -379,8 +379,8 @@ func (f *flaky) Watch(ctx context.Context, prefix string, rev int64) (<-chan []t
 	return out, nil
 }
 
-// forward lets nothing through once the watch is cut: a store may notice that later than the next change.
-func (f *flaky) forward(ctx context.Context, in <-chan []topo.Event, out chan<- []topo.Event) {
+// forward drops events once the watch is canceled, because the store may deliver another change before it notices.
+func (f *flakyStore) forward(ctx context.Context, in <-chan []topo.Event, out chan<- []topo.Event) {
 	defer close(out)
 	for events := range in {
 		if ctx.Err() != nil {
@@ -394,28 +394,28 @@ func (f *flaky) forward(ctx context.Context, in <-chan []topo.Event, out chan<- 
 	}
 }
 
-func (f *flaky) set(down bool) {
+func (f *flakyStore) set(down bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.down = down
 	if down {
-		f.cut()
+		f.cancelWatch()
 	}
 }
 
 func TestWatchSurvivesOutage(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
-	f := &flaky{Store: store, watched: make(chan struct{})}
+	f := &flakyStore{Store: store, watched: make(chan struct{})}
 	tp := topo.New(f).WithLogger(quiet)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	createKeyspace(t, tp, "shop", "-80")
 	views := tp.WatchKeyspace(ctx, "shop")
 	<-views
-	<-f.watched // the view goes out before the watch is asked for
+	<-f.watched // the first view is sent before the watch starts
 	f.set(true)
-	// Somebody else, who still reaches the store, changes it.
+	// Another client that can still reach the store makes a change.
 	direct := topo.New(store)
 	must(t, direct.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("80-")}))
 	select {

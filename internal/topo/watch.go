@@ -14,110 +14,106 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// KeyspaceView is a keyspace as it stood at a revision. It is never changed after it was sent: share it, don't write to it.
+// KeyspaceView is an immutable snapshot of a keyspace at one revision. It may be shared and must not be modified.
 type KeyspaceView struct {
 	Name string
-	// Record is nil while there is none: tablets may register before their keyspace is made.
+	// Record is nil if the keyspace does not exist. Tablets may register before it is created.
 	Record *topov1.Keyspace
-	// VSchema is the JSON text, empty while there is none.
+	// VSchema is the vschema as JSON, or empty if none is set.
 	VSchema string
-	// VSchemaRevision is the revision of the vschema's last change, 0 without one.
+	// VSchemaRevision is the vschema's modification revision, or 0 if none is set.
 	VSchemaRevision int64
 	Shards          map[string]*topov1.Shard
-	// Tablets are those of all shards, by alias.
+	// Tablets holds the tablets of all shards, keyed by alias.
 	Tablets  map[string]*topov1.Tablet
 	Revision int64
 }
 
-// ShardView is one shard as it stood at a revision, under the same rule as KeyspaceView.
+// ShardView is an immutable snapshot of a shard at one revision.
 type ShardView struct {
 	// Shard is nil while there is no record.
 	Shard *topov1.Shard
-	// ShardRevision is the revision of the record's last change, 0 without one.
+	// ShardRevision is the record's modification revision, or 0 if there is no record.
 	ShardRevision int64
 	Tablets       map[string]*topov1.Tablet
 	Revision      int64
 }
 
-// GlobalView is what belongs to no keyspace, under the same rule as KeyspaceView.
+// GlobalView is an immutable snapshot of the cluster-wide records.
 type GlobalView struct {
-	// RoutingRules is the JSON text, empty while there is none.
+	// RoutingRules is the rules as JSON, or empty if none are set.
 	RoutingRules string
 	Users        map[string]*topov1.User
-	// Revision grows with each change that the view shows.
+	// Revision increases with each change to the view.
 	Revision int64
 }
 
 const (
-	// relistFirst and relistMost bound the pause before a lost watch is listed anew: soon after a hiccup, and at most
-	// twice a second per watcher while the store is away.
-	relistFirst = 50 * time.Millisecond
-	relistMost  = 2 * time.Second
-	// relistAfter is when a watch is listed anew although nothing is wrong with it, and up to half as long again: a store that was restored from an older snapshot
-	// says nothing until it has come to the revision from which it is watched, which may take days. A thousand watchers cost it some five lists a second.
-	relistAfter = 3 * time.Minute
+	// minRelistDelay and maxRelistDelay bound the backoff before relisting after a lost watch. Watchers recover quickly from a brief failure without flooding the store during an outage.
+	minRelistDelay = 50 * time.Millisecond
+	maxRelistDelay = 2 * time.Second
+	// resyncInterval is how often a healthy watch relists, with up to 50% jitter. A store restored from an older snapshot sends no events until it reaches the watched revision again, which may take days. A thousand watchers cause about five lists per second.
+	resyncInterval = 3 * time.Minute
 )
 
-// snapshot is what follow hands on: all keys of a prefix as they stood at a revision. The map is not changed afterwards.
+// snapshot holds all keys with a prefix at one revision. The map is immutable once watchPrefix has sent it.
 type snapshot struct {
 	kvs      map[string]KV
 	revision int64
 }
 
-// follow sends the state of a prefix at once and after each change, until ctx ends; then the channel closes. Changes that
-// the receiver has no time for are merged into the next snapshot. While the store is away nothing is sent, so that the
-// receiver goes on with what it has; after that the prefix is listed again.
-func (t *Topo) follow(ctx context.Context, prefix string) <-chan snapshot {
+// watchPrefix sends a snapshot of a prefix initially and after each change, and closes the channel when ctx ends. Changes are coalesced for a slow receiver. During a store outage it sends nothing, so the receiver keeps its last snapshot. It relists afterward.
+func (t *Topo) watchPrefix(ctx context.Context, prefix string) <-chan snapshot {
 	out := make(chan snapshot)
 	go func() {
 		defer close(out)
-		f := follower{topo: t, prefix: prefix, out: out}
-		pause := relistFirst
+		f := prefixWatcher{topo: t, prefix: prefix, out: out}
+		delay := minRelistDelay
 		for ctx.Err() == nil {
 			if f.run(ctx) {
-				pause = relistFirst
+				delay = minRelistDelay
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(pause):
+			case <-time.After(delay):
 			}
-			pause = min(2*pause, relistMost)
+			delay = min(2*delay, maxRelistDelay)
 		}
 	}()
 	return out
 }
 
-// follower is the state of one follow.
-type follower struct {
+// prefixWatcher holds the state of one watchPrefix call.
+type prefixWatcher struct {
 	topo   *Topo
 	prefix string
 	out    chan<- snapshot
-	// state is nil before the first list. Once sent it is shared, and copied before the next change.
+	// state is nil before the first list. Once it has been sent, it is copied on write.
 	state    map[string]KV
 	revision int64
 	shared   bool
 	pending  bool
 }
 
-// run lists, watches and sends until the watch is lost; it says whether it got as far as a watch.
-func (f *follower) run(ctx context.Context) bool {
+// run lists the prefix and sends snapshots until the watch is lost. It reports whether the watch was established.
+func (f *prefixWatcher) run(ctx context.Context) bool {
 	kvs, rev, err := f.topo.List(ctx, f.prefix)
 	if err != nil {
-		f.complain(ctx, "topology list failed; going on with the last view", err)
+		f.logFailure(ctx, "topology list failed; keeping the previous view", err)
 		return false
 	}
 	f.replace(kvs, rev)
-	// The view goes out before the watch is asked for: that may take as long as the store is away.
+	// Send the snapshot first, because starting the watch may block for the length of an outage.
 	f.flush(ctx)
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
 	events, err := f.topo.Watch(watch, f.prefix, rev)
 	if err != nil {
-		f.complain(ctx, "topology watch failed; going on with the last view", err)
+		f.logFailure(ctx, "topology watch failed; keeping the previous view", err)
 		events = closedEvents()
 	}
-	again := time.NewTimer(relistAfter + rand.N(relistAfter/2)) // not all at the same time
-	defer again.Stop()
+	resync := time.NewTimer(resyncInterval + rand.N(resyncInterval/2)) // with jitter
+	defer resync.Stop()
 	for {
 		var out chan<- snapshot
 		if f.pending {
@@ -126,7 +122,7 @@ func (f *follower) run(ctx context.Context) bool {
 		select {
 		case <-ctx.Done():
 			return true
-		case <-again.C:
+		case <-resync.C:
 			return err == nil
 		case batch, ok := <-events:
 			if !ok {
@@ -140,8 +136,8 @@ func (f *follower) run(ctx context.Context) bool {
 	}
 }
 
-// flush sends what is pending if the receiver takes it at once; a receiver that is busy gets it later.
-func (f *follower) flush(ctx context.Context) {
+// flush briefly tries to send the pending snapshot. A busy receiver gets it later.
+func (f *prefixWatcher) flush(ctx context.Context) {
 	if !f.pending {
 		return
 	}
@@ -149,18 +145,18 @@ func (f *follower) flush(ctx context.Context) {
 	case f.out <- snapshot{kvs: f.state, revision: f.revision}:
 		f.pending, f.shared = false, true
 	case <-ctx.Done():
-	case <-time.After(relistFirst):
+	case <-time.After(minRelistDelay):
 	}
 }
 
-func (f *follower) complain(ctx context.Context, msg string, err error) {
+func (f *prefixWatcher) logFailure(ctx context.Context, msg string, err error) {
 	if ctx.Err() == nil {
 		f.topo.log.LogAttrs(ctx, slog.LevelWarn, msg, slog.String("prefix", f.prefix), slog.Any("error", err))
 	}
 }
 
-// replace takes a new list; it is worth sending only if it differs.
-func (f *follower) replace(kvs []KV, rev int64) {
+// replace installs the result of a list and marks it pending if it differs from the current state.
+func (f *prefixWatcher) replace(kvs []KV, rev int64) {
 	next := make(map[string]KV, len(kvs))
 	for _, kv := range kvs {
 		next[kv.Key] = kv
@@ -172,7 +168,7 @@ func (f *follower) replace(kvs []KV, rev int64) {
 	}
 }
 
-func (f *follower) apply(batch []Event) {
+func (f *prefixWatcher) apply(batch []Event) {
 	if len(batch) == 0 {
 		return
 	}
@@ -196,7 +192,7 @@ func closedEvents() <-chan []Event {
 	return c
 }
 
-// views turns snapshots into views, each built with the knowledge of the records decoded before.
+// views converts snapshots to views by calling build for each in order, so build can reuse records it decoded earlier.
 func views[V any](ctx context.Context, in <-chan snapshot, build func(snapshot) (V, bool)) <-chan V {
 	out := make(chan V)
 	go func() {
@@ -222,8 +218,7 @@ func views[V any](ctx context.Context, in <-chan snapshot, build func(snapshot) 
 	return out
 }
 
-// decoder remembers decoded records, so that a change of one record decodes one record. A record that cannot be decoded
-// is shown as it was before: a newer release's mistake must not take a keyspace away.
+// decoder caches decoded records so that only changed ones are decoded again. If decoding fails it keeps the previous version, so that a bad record from a newer release cannot make a keyspace disappear.
 type decoder[M any, P interface {
 	*M
 	proto.Message
@@ -244,23 +239,23 @@ func newDecoder[M any, P interface {
 	return &decoder[M, P]{log: log, seen: make(map[string]decoded[M])}
 }
 
-// get returns the record of kv, or nil if no readable one was ever seen.
+// get returns the decoded record of kv, or nil if no version of it has been decodable.
 func (d *decoder[M, P]) get(kv KV) *M {
 	old, ok := d.seen[kv.Key]
-	if ok && old.kv.ModRevision == kv.ModRevision && bytes.Equal(old.kv.Value, kv.Value) { // a store that was restored gives a revision twice
+	if ok && old.kv.ModRevision == kv.ModRevision && bytes.Equal(old.kv.Value, kv.Value) { // a restored store can reuse revisions
 		return old.rec
 	}
 	rec := P(new(M))
 	if err := proto.Unmarshal(kv.Value, rec); err != nil {
-		d.log.Error("topology record cannot be decoded; keeping the one before", "key", kv.Key, "error", err)
+		d.log.Error("cannot decode topology record; keeping the previous version", "key", kv.Key, "error", err)
 		rec = old.rec
 	}
 	d.seen[kv.Key] = decoded[M]{kv: kv, rec: rec}
 	return rec
 }
 
-// forget drops what is not among the keys any more.
-func (d *decoder[M, P]) forget(kvs map[string]KV) {
+// prune evicts cached records whose keys are not in kvs.
+func (d *decoder[M, P]) prune(kvs map[string]KV) {
 	for key := range d.seen {
 		if _, ok := kvs[key]; !ok {
 			delete(d.seen, key)
@@ -268,11 +263,11 @@ func (d *decoder[M, P]) forget(kvs map[string]KV) {
 	}
 }
 
-// WatchKeyspaces sends the names of all keyspaces in order: at once, and after each change, until ctx ends.
+// WatchKeyspaces sends the sorted names of all keyspaces initially and after each change until ctx ends.
 func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 	var last []string
 	first := true
-	return views(ctx, t.follow(ctx, namesPrefix), func(s snapshot) ([]string, bool) {
+	return views(ctx, t.watchPrefix(ctx, namesPrefix), func(s snapshot) ([]string, bool) {
 		names := make([]string, 0, len(s.kvs))
 		for key := range s.kvs {
 			names = append(names, strings.TrimPrefix(key, namesPrefix))
@@ -284,14 +279,13 @@ func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 	})
 }
 
-// WatchKeyspace sends the keyspace as it stands, at once and after each change, until ctx ends. Changes come merged to a
-// receiver that is busy. While the store cannot be reached nothing comes: go on with the last view.
+// WatchKeyspace sends a view of the keyspace initially and after each change until ctx ends. Changes are coalesced for a slow receiver. It sends nothing while the store is unreachable, and the receiver should keep using the last view.
 func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *KeyspaceView {
 	records := newDecoder[topov1.Keyspace](t.log)
 	vschemas := newDecoder[topov1.VSchema](t.log)
 	shards := newDecoder[topov1.Shard](t.log)
 	tablets := newDecoder[topov1.Tablet](t.log)
-	return views(ctx, t.follow(ctx, keyspacePrefix(keyspace)), func(s snapshot) (*KeyspaceView, bool) {
+	return views(ctx, t.watchPrefix(ctx, keyspacePrefix(keyspace)), func(s snapshot) (*KeyspaceView, bool) {
 		v := &KeyspaceView{
 			Name: keyspace, Revision: s.revision,
 			Shards: make(map[string]*topov1.Shard), Tablets: make(map[string]*topov1.Tablet),
@@ -308,16 +302,16 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}
-		shards.forget(s.kvs)
-		tablets.forget(s.kvs)
+		shards.prune(s.kvs)
+		tablets.prune(s.kvs)
 		return v, true
 	})
 }
 
-// WatchKeyspaceRecord sends the keyspace's own record, nil if there is none: at once and after each change, until ctx ends.
+// WatchKeyspaceRecord sends the keyspace record, or nil if there is none, initially and after each change until ctx ends.
 func (t *Topo) WatchKeyspaceRecord(ctx context.Context, keyspace string) <-chan *topov1.Keyspace {
 	records, key := newDecoder[topov1.Keyspace](t.log), keyspaceKey(keyspace)
-	return views(ctx, t.follow(ctx, key), func(s snapshot) (*topov1.Keyspace, bool) {
+	return views(ctx, t.watchPrefix(ctx, key), func(s snapshot) (*topov1.Keyspace, bool) {
 		kv, ok := s.kvs[key]
 		if !ok {
 			return nil, true
@@ -331,7 +325,7 @@ func (t *Topo) WatchKeyspaceRecord(ctx context.Context, keyspace string) <-chan 
 func (t *Topo) WatchShard(ctx context.Context, keyspace, shard string) <-chan *ShardView {
 	shards := newDecoder[topov1.Shard](t.log)
 	tablets := newDecoder[topov1.Tablet](t.log)
-	return views(ctx, t.follow(ctx, shardPrefix(keyspace, shard)), func(s snapshot) (*ShardView, bool) {
+	return views(ctx, t.watchPrefix(ctx, shardPrefix(keyspace, shard)), func(s snapshot) (*ShardView, bool) {
 		v := &ShardView{Revision: s.revision, Tablets: make(map[string]*topov1.Tablet)}
 		for key, kv := range s.kvs {
 			switch kind, _, _, alias := parseKeyspaceKey(key); kind {
@@ -341,15 +335,15 @@ func (t *Topo) WatchShard(ctx context.Context, keyspace, shard string) <-chan *S
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}
-		tablets.forget(s.kvs)
+		tablets.prune(s.kvs)
 		return v, true
 	})
 }
 
-// WatchGlobal sends routing rules and users, at once when both are known, and after each change, until ctx ends.
+// WatchGlobal sends the routing rules and users once both have been read, and after each change until ctx ends.
 func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
 	ctx, cancel := context.WithCancel(ctx)
-	rules, users := t.follow(ctx, routingRulesKey), t.follow(ctx, usersPrefix)
+	rules, users := t.watchPrefix(ctx, routingRulesKey), t.watchPrefix(ctx, usersPrefix)
 	both := make(chan snapshot)
 	go func() {
 		defer cancel()
@@ -367,12 +361,12 @@ func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
 				putNotNil(v.Users, name, userRecords.get(kv))
 			}
 		}
-		userRecords.forget(s.kvs)
+		userRecords.prune(s.kvs)
 		return v, true
 	})
 }
 
-// mergeSnapshots sends the union of the latest of two followers once both are known, until one of them ends.
+// mergeSnapshots sends the union of the latest snapshots from a and b once both have delivered one. It returns when either channel is closed.
 func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapshot) {
 	var last [2]snapshot
 	var merged snapshot

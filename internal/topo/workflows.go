@@ -12,19 +12,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// WorkflowEntry is a workflow's record as it stood at a revision. The record belongs to the caller.
+// WorkflowEntry is a workflow record at one revision. The caller owns the record.
 type WorkflowEntry struct {
 	Record *workflowv1.Workflow
-	// Revision is that of the record's last change.
+	// Revision is the record's modification revision.
 	Revision int64
-	// Bytes is the length of the record's encoding.
+	// Bytes is the encoded size of the record.
 	Bytes int
 	key   string
 }
 
-// ClaimedError refuses a workflow that claims what another has.
+// ClaimedError is returned when a new workflow claims a resource that another workflow holds.
 type ClaimedError struct {
-	// Claim is the thing, Holder the id of the workflow that has it.
+	// Claim names the resource, and Holder is the ID of the workflow that holds it.
 	Claim, Holder string
 }
 
@@ -33,8 +33,7 @@ func (e *ClaimedError) Error() string {
 	return fmt.Sprintf("%s is claimed by workflow %s", e.Claim, e.Holder)
 }
 
-// CreateWorkflow puts an open workflow and its claims: ErrExists if one of this id is open, a ClaimedError if one of the claims is
-// another's, ErrConflict alone if this very workflow is over already.
+// CreateWorkflow creates an open workflow and acquires its claims. It returns ErrExists if a workflow with this ID is open, a ClaimedError if another workflow holds a claim, and a plain ErrConflict if this same workflow has already finished.
 func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (int64, error) {
 	id := rec.GetId()
 	if err := ValidateWorkflowID(id); err != nil {
@@ -44,7 +43,7 @@ func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (in
 	if err != nil {
 		return 0, err
 	}
-	// The second comparison makes a repeated attempt fail although the workflow is over by then.
+	// The second comparison keeps a retry from recreating a workflow that has finished meanwhile.
 	cmps, ops := []Cmp{{Key: openKey(id)}, {Key: finishedKey(id, rec.GetCreatedAt().AsTime())}}, []Op{op}
 	for _, c := range rec.GetClaims() {
 		cmps = append(cmps, Cmp{Key: claimKey(c)})
@@ -52,7 +51,7 @@ func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (in
 	}
 	rev, err := t.Txn(ctx, cmps, ops)
 	if errors.Is(err, ErrConflict) {
-		err = t.whyNot(ctx, rec, err)
+		err = t.explainCreateConflict(ctx, rec, err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("create workflow %s: %w", id, err)
@@ -60,8 +59,8 @@ func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (in
 	return rev, nil
 }
 
-// whyNot finds the reason of a conflict of CreateWorkflow; conflict itself if it is gone already.
-func (t *Topo) whyNot(ctx context.Context, rec *workflowv1.Workflow, conflict error) error {
+// explainCreateConflict returns the specific cause of a CreateWorkflow conflict, or conflict itself if the cause no longer exists.
+func (t *Topo) explainCreateConflict(ctx context.Context, rec *workflowv1.Workflow, conflict error) error {
 	_, err := t.Get(ctx, openKey(rec.GetId()))
 	switch {
 	case err == nil:
@@ -81,8 +80,8 @@ func (t *Topo) whyNot(ctx context.Context, rec *workflowv1.Workflow, conflict er
 	return conflict
 }
 
-// Claimant is the workflow that has a claim; "" if none has.
-func (t *Topo) Claimant(ctx context.Context, claim string) (string, error) {
+// ClaimHolder returns the ID of the workflow that holds a claim, or "" if the claim is free.
+func (t *Topo) ClaimHolder(ctx context.Context, claim string) (string, error) {
 	kv, err := t.Get(ctx, claimKey(claim))
 	if errors.Is(err, ErrNotFound) {
 		return "", nil
@@ -90,7 +89,7 @@ func (t *Topo) Claimant(ctx context.Context, claim string) (string, error) {
 	return string(kv.Value), err
 }
 
-// Workflow returns an open workflow's record and its revision; ErrNotFound if it is final or was never made.
+// Workflow returns an open workflow's record and revision. It returns ErrNotFound if the workflow has finished or never existed.
 func (t *Topo) Workflow(ctx context.Context, id string) (*workflowv1.Workflow, int64, error) {
 	rec := new(workflowv1.Workflow)
 	rev, err := t.read(ctx, "workflow "+id, openKey(id), rec)
@@ -100,26 +99,26 @@ func (t *Topo) Workflow(ctx context.Context, id string) (*workflowv1.Workflow, i
 	return rec, rev, nil
 }
 
-// PutWorkflow changes an open workflow's record as it stood at rev. Further comparisons, such as those of locks, may be added.
-func (t *Topo) PutWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, also ...Cmp) (int64, error) {
+// PutWorkflow writes an open workflow's record if it is still at revision rev and conds, such as Lock.Cmp, hold.
+func (t *Topo) PutWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(openKey(rec.GetId()), rec)
 	if err != nil {
 		return 0, err
 	}
-	return t.changeWorkflow(ctx, rec, rev, []Op{op}, also)
+	return t.changeWorkflow(ctx, rec, rev, []Op{op}, conds)
 }
 
-// PutWorkflowWith is PutWorkflow together with another change: both happen, or none.
-func (t *Topo) PutWorkflowWith(ctx context.Context, rec *workflowv1.Workflow, rev int64, with Change, also ...Cmp) (int64, error) {
+// PutWorkflowWith is like PutWorkflow but applies another Change in the same transaction.
+func (t *Topo) PutWorkflowWith(ctx context.Context, rec *workflowv1.Workflow, rev int64, with Change, conds ...Cmp) (int64, error) {
 	op, err := encode(openKey(rec.GetId()), rec)
 	if err != nil {
 		return 0, err
 	}
-	return t.changeWorkflow(ctx, rec, rev, append([]Op{op}, with.Do...), append(slices.Clone(with.If), also...))
+	return t.changeWorkflow(ctx, rec, rev, append([]Op{op}, with.Do...), append(slices.Clone(with.If), conds...))
 }
 
-// FinishWorkflow moves a record as it stood at rev from the open workflows to the finished ones, and drops its claims.
-func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, also ...Cmp) (int64, error) {
+// FinishWorkflow moves a record from the open to the finished workflows and releases its claims, if it is still at revision rev.
+func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(finishedKey(rec.GetId(), rec.GetCreatedAt().AsTime()), rec)
 	if err != nil {
 		return 0, err
@@ -128,21 +127,21 @@ func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev
 	for _, c := range rec.GetClaims() {
 		ops = append(ops, Op{Key: claimKey(c), Delete: true})
 	}
-	return t.changeWorkflow(ctx, rec, rev, ops, also)
+	return t.changeWorkflow(ctx, rec, rev, ops, conds)
 }
 
-func (t *Topo) changeWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, ops []Op, also []Cmp) (int64, error) {
+func (t *Topo) changeWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, ops []Op, conds []Cmp) (int64, error) {
 	if rev == 0 {
-		return 0, fmt.Errorf("change workflow %s: the revision read is missing: %w", rec.GetId(), ErrInvalid)
+		return 0, fmt.Errorf("update workflow %s: a nonzero revision is required: %w", rec.GetId(), ErrInvalid)
 	}
-	newRev, err := t.Txn(ctx, append([]Cmp{{Key: openKey(rec.GetId()), Revision: rev}}, also...), ops)
+	newRev, err := t.Txn(ctx, append([]Cmp{{Key: openKey(rec.GetId()), Revision: rev}}, conds...), ops)
 	if err != nil {
 		return 0, fmt.Errorf("write workflow %s: %w", rec.GetId(), err)
 	}
 	return newRev, nil
 }
 
-// AddFinishedWorkflow puts the record of something that was never open; ErrExists if there is one of this id and instant.
+// AddFinishedWorkflow records a finished workflow that was never open. It returns ErrExists if one has the same ID and creation time.
 func (t *Topo) AddFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow) error {
 	if err := ValidateWorkflowID(rec.GetId()); err != nil {
 		return err
@@ -158,7 +157,7 @@ func (t *Topo) AddFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow
 	return nil
 }
 
-// PutFinishedWorkflow changes a final record as it stood at rev; its id and the instant at which it was made must be the same.
+// PutFinishedWorkflow writes a finished workflow's record if it is still at revision rev. The ID and creation time must be unchanged.
 func (t *Topo) PutFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64) error {
 	key := finishedKey(rec.GetId(), rec.GetCreatedAt().AsTime())
 	op, err := encode(key, rec)
@@ -166,7 +165,7 @@ func (t *Topo) PutFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow
 		return err
 	}
 	if rev == 0 {
-		return fmt.Errorf("change workflow %s: the revision read is missing: %w", rec.GetId(), ErrInvalid)
+		return fmt.Errorf("update workflow %s: a nonzero revision is required: %w", rec.GetId(), ErrInvalid)
 	}
 	if _, err := t.Txn(ctx, []Cmp{{Key: key, Revision: rev}}, []Op{op}); err != nil {
 		return fmt.Errorf("write workflow %s: %w", rec.GetId(), err)
@@ -174,23 +173,23 @@ func (t *Topo) PutFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow
 	return nil
 }
 
-// OpenWorkflows returns the workflows of a keyspace that are not final, in order of id; an empty keyspace means all.
+// OpenWorkflows returns the unfinished workflows of a keyspace, sorted by ID. An empty keyspace selects all.
 func (t *Topo) OpenWorkflows(ctx context.Context, keyspace string) ([]WorkflowEntry, error) {
-	return t.workflows(ctx, ofKeyspace(openPrefix, keyspace))
+	return t.workflows(ctx, workflowPrefixFor(openPrefix, keyspace))
 }
 
-// FinishedWorkflows returns the final records of a keyspace, in order of id and then oldest first; an empty keyspace means all.
+// FinishedWorkflows returns the finished workflows of a keyspace, sorted by ID and then oldest first. An empty keyspace selects all.
 func (t *Topo) FinishedWorkflows(ctx context.Context, keyspace string) ([]WorkflowEntry, error) {
-	return t.workflows(ctx, ofKeyspace(finishedPrefix, keyspace))
+	return t.workflows(ctx, workflowPrefixFor(finishedPrefix, keyspace))
 }
 
-// FinishedWorkflow returns the final records of an id, oldest first.
+// FinishedWorkflow returns the finished workflows with the given ID, oldest first.
 func (t *Topo) FinishedWorkflow(ctx context.Context, id string) ([]WorkflowEntry, error) {
 	return t.workflows(ctx, finishedPrefix+id+"/")
 }
 
-// ofKeyspace narrows a prefix to the ids of a keyspace.
-func ofKeyspace(prefix, keyspace string) string {
+// workflowPrefixFor narrows a key prefix to the workflow IDs of one keyspace.
+func workflowPrefixFor(prefix, keyspace string) string {
 	if keyspace == "" {
 		return prefix
 	}
@@ -206,8 +205,8 @@ func (t *Topo) workflows(ctx context.Context, prefix string) ([]WorkflowEntry, e
 	for _, kv := range kvs {
 		rec := new(workflowv1.Workflow)
 		if err := proto.Unmarshal(kv.Value, rec); err != nil {
-			// One broken record must not hide the others from whoever has to go on with them.
-			t.log.Warn("a workflow's record cannot be decoded; it is left out", "key", kv.Key, "error", err)
+			// One corrupt record must not keep the other workflows from being resumed.
+			t.log.Warn("cannot decode workflow record; skipping it", "key", kv.Key, "error", err)
 			continue
 		}
 		out = append(out, WorkflowEntry{Record: rec, Revision: kv.ModRevision, Bytes: len(kv.Value), key: kv.Key})
@@ -215,13 +214,13 @@ func (t *Topo) workflows(ctx context.Context, prefix string) ([]WorkflowEntry, e
 	return out, nil
 }
 
-// forgetBatch is half of what a transaction may hold.
-const forgetBatch = 50
+// deleteBatchSize is half of the operation limit of a transaction.
+const deleteBatchSize = 50
 
-// ForgetWorkflows deletes final records as they were read. What was deleted meanwhile is no error.
-func (t *Topo) ForgetWorkflows(ctx context.Context, entries []WorkflowEntry) error {
+// DeleteFinishedWorkflows deletes finished workflow records that are unchanged since they were read. Concurrent deletion is not an error.
+func (t *Topo) DeleteFinishedWorkflows(ctx context.Context, entries []WorkflowEntry) error {
 	for len(entries) > 0 {
-		n := min(len(entries), forgetBatch)
+		n := min(len(entries), deleteBatchSize)
 		var cmps []Cmp
 		var ops []Op
 		for _, e := range entries[:n] {
@@ -229,23 +228,22 @@ func (t *Topo) ForgetWorkflows(ctx context.Context, entries []WorkflowEntry) err
 			ops = append(ops, Op{Key: e.key, Delete: true})
 		}
 		if _, err := t.Txn(ctx, cmps, ops); err != nil && !errors.Is(err, ErrConflict) {
-			return fmt.Errorf("forget %d workflows: %w", n, err)
+			return fmt.Errorf("delete %d finished workflows: %w", n, err)
 		}
 		entries = entries[n:]
 	}
 	return nil
 }
 
-// WatchWorkflow sends an open workflow's record at once and after each change, and an entry without a record when it is not, or no
-// longer, open. Changes that the receiver has no time for are merged. The channel closes when ctx ends.
+// WatchWorkflow sends an open workflow's record initially and after each change. The entry has a nil Record while the workflow is not open. Changes are coalesced for a slow receiver. The channel is closed when ctx ends.
 func (t *Topo) WatchWorkflow(ctx context.Context, id string) <-chan WorkflowEntry {
 	out := make(chan WorkflowEntry)
 	key := openKey(id)
 	go func() {
 		defer close(out)
 		last := int64(-1)
-		for snap := range t.follow(ctx, key) {
-			kv := snap.kvs[key] // other ids may begin with this one
+		for snap := range t.watchPrefix(ctx, key) {
+			kv := snap.kvs[key] // the prefix may also match longer IDs
 			if kv.ModRevision == last {
 				continue
 			}
@@ -254,7 +252,7 @@ func (t *Topo) WatchWorkflow(ctx context.Context, id string) <-chan WorkflowEntr
 			if kv.ModRevision != 0 {
 				rec := new(workflowv1.Workflow)
 				if err := proto.Unmarshal(kv.Value, rec); err != nil {
-					t.log.Warn("a workflow's record cannot be decoded; its change is left out", "key", key, "error", err)
+					t.log.Warn("cannot decode workflow record; ignoring the change", "key", key, "error", err)
 					continue
 				}
 				e.Record = rec
@@ -268,5 +266,5 @@ func (t *Topo) WatchWorkflow(ctx context.Context, id string) <-chan WorkflowEntr
 	return out
 }
 
-// CreatedAt is when the workflow was made.
+// CreatedAt returns the workflow's creation time.
 func (e WorkflowEntry) CreatedAt() time.Time { return e.Record.GetCreatedAt().AsTime() }

@@ -27,7 +27,7 @@ func ids(entries []topo.WorkflowEntry) string {
 	return fmt.Sprint(out)
 }
 
-func TestWorkflowLife(t *testing.T) {
+func TestWorkflowLifecycle(t *testing.T) {
 	tp, store := newTopo(t)
 	ctx := t.Context()
 	rec := workflowRecord("shop.a", 1, "x", "y")
@@ -38,7 +38,7 @@ func TestWorkflowLife(t *testing.T) {
 	_, err = tp.CreateWorkflow(ctx, workflowRecord("shop.b", 2, "z", "y"))
 	var claimed *topo.ClaimedError
 	if !errors.As(err, &claimed) || claimed.Claim != "y" || claimed.Holder != "shop.a" {
-		t.Errorf("a claim of another: %v", err)
+		t.Errorf("conflicting claim: %v", err)
 	}
 	_, err = tp.PutWorkflow(ctx, rec, 0)
 	wantErr(t, err, topo.ErrInvalid)
@@ -73,11 +73,11 @@ func TestWorkflowLife(t *testing.T) {
 		all, err := tp.FinishedWorkflows(ctx, keyspace)
 		must(t, err)
 		if got := ids(all); got != want {
-			t.Errorf("of keyspace %q are over %s", keyspace, got)
+			t.Errorf("finished workflows of keyspace %q: %s", keyspace, got)
 		}
 	}
-	must(t, tp.ForgetWorkflows(ctx, ended))
-	must(t, tp.ForgetWorkflows(ctx, ended)) // somebody else was faster
+	must(t, tp.DeleteFinishedWorkflows(ctx, ended))
+	must(t, tp.DeleteFinishedWorkflows(ctx, ended)) // already deleted
 	all, err := tp.FinishedWorkflows(ctx, "")
 	must(t, err)
 	if got := ids(all); got != "[shop.ab@4]" {
@@ -95,9 +95,9 @@ func TestWatchWorkflow(t *testing.T) {
 	defer cancel()
 	watch := tp.WatchWorkflow(ctx, "shop.a")
 	if e := <-watch; e.Record != nil || e.Revision != 0 {
-		t.Errorf("before the first: %v", e)
+		t.Errorf("before creation: %v", e)
 	}
-	_, err := tp.CreateWorkflow(ctx, workflowRecord("shop.ab", 1)) // another's, whose id begins with this one
+	_, err := tp.CreateWorkflow(ctx, workflowRecord("shop.ab", 1)) // a different workflow with the same ID prefix
 	must(t, err)
 	rec := workflowRecord("shop.a", 2)
 	rev, err := tp.CreateWorkflow(ctx, rec)
@@ -133,21 +133,21 @@ func TestWatchReleases(t *testing.T) {
 		l, err := tp.Lock(ctx, "a", "ann", 3*time.Second)
 		must(t, err)
 		if seen() {
-			t.Error("taking a lock was taken for giving it back")
+			t.Error("acquiring a lock was reported as a release")
 		}
 		if l.Unlock(); !seen() {
-			t.Error("giving a lock back was not seen")
+			t.Error("Unlock was not reported")
 		}
 		lease, err := tp.Grant(ctx, 2*time.Second)
 		must(t, err)
 		_, err = tp.Txn(ctx, nil, []topo.Op{{Key: "locks/b", Value: []byte("dead"), Lease: lease}})
 		must(t, err)
 		if seen() {
-			t.Error("a lock that is held was taken for free")
+			t.Error("a held lock was reported as released")
 		}
 		<-time.After(2 * time.Second)
 		if !seen() {
-			t.Error("the end of a dead holder's lock was not seen")
+			t.Error("lock expiry was not reported")
 		}
 		cancel()
 		for range released {

@@ -1,6 +1,4 @@
-// Package version says which release of Pelorus this binary is and how it was built.
-//
-// It compares no versions of servers (that is mysql/flavor's work) and decides nothing by its own version.
+// Package version reports the release and build information of this binary. For MySQL server versions, see package flavor.
 package version
 
 import (
@@ -41,7 +39,7 @@ func Get() Info {
 	return in
 }
 
-// String is one line for people: the release, and the short commit if known.
+// String returns a one-line description with the release and, if known, the short commit hash.
 func (in Info) String() string {
 	s := "pelorus " + in.Version
 	if n := len(in.Revision); n > 0 {

@@ -1,7 +1,4 @@
-// Package web is the page that control shows to a browser: keyspaces, shards and tablets as they are at this moment, what is found wrong with
-// them, and what people forbid.
-//
-// It only shows: nothing can be changed from here, and nothing that is not known is shown as if it were.
+// Package web renders the control node's read-only status page. It shows keyspaces, shards, tablets, findings and restrictions on automatic recovery. Unknown values are marked or omitted, never shown as zero.
 package web
 
 import (
@@ -24,20 +21,20 @@ import (
 //go:embed status.html
 var statusHTML string
 
-// Cluster is what is to be shown. Findings and Policy are nil where they are not known.
+// Cluster is the data on the page. Findings and Policy are nil if they are unavailable.
 type Cluster struct {
 	Status   *controlv1.GetStatusResponse
 	Findings *controlv1.ListFindingsResponse
 	Policy   *controlv1.GetPolicyResponse
 }
 
-// Source gives what is to be shown.
+// Source returns the current data for the page.
 type Source func(ctx context.Context) (Cluster, error)
 
 // Page serves the status page.
 func Page(source Source) http.Handler {
 	page := template.Must(template.New("status").Funcs(template.FuncMap{
-		"health": healthWord, "type": typeWord, "lag": lag, "term": term, "age": age, "found": found, "verdict": verdict, "place": place, "next": next,
+		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age, "found": shardFindings, "verdict": formatFindingStatus, "place": formatScope, "next": nextAction,
 	}).Parse(statusHTML))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -47,24 +44,24 @@ func Page(source Source) http.Handler {
 		if err != nil {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
-		// The page is made before the first byte goes out, so that a fault cannot leave half of one.
+		// Render into a buffer so that a template error cannot produce a partial page.
 		var buf bytes.Buffer
 		if renderErr := page.Execute(&buf, view{Cluster: cluster, Err: err}); renderErr != nil {
 			http.Error(w, renderErr.Error(), http.StatusInternalServerError)
 			return
 		}
-		_, _ = w.Write(buf.Bytes()) // the browser may have gone away
+		_, _ = w.Write(buf.Bytes()) // the client may have disconnected
 	})
 }
 
-// view is what the template sees.
+// view is the input of the template.
 type view struct {
 	Cluster
 	Err error
 }
 
-// found is what was found at a shard; nil if nobody has looked.
-func found(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
+// shardFindings returns a shard's findings, or nil if it has not been analyzed.
+func shardFindings(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 	for _, f := range v.Findings.GetShards() {
 		if f.GetKeyspace() == s.GetKeyspace() && f.GetShard() == s.GetName() && f.GetLookedAt() != nil {
 			return f
@@ -73,32 +70,32 @@ func found(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 	return nil
 }
 
-func verdict(f *controlv1.ShardFinding) string {
+func formatFindingStatus(f *controlv1.ShardFinding) string {
 	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(f.GetVerdict().String(), "VERDICT_")), "_", " ")
 }
 
-// next says what follows from a finding.
-func next(f *controlv1.ShardFinding) string {
+// nextAction describes the recovery that starts for a finding, or why none does.
+func nextAction(f *controlv1.ShardFinding) string {
 	if f.GetBegins() {
-		return f.GetCure() + " begins"
+		return f.GetCure() + " is starting"
 	}
 	return f.GetRuling()
 }
 
-func place(s *orchv1.Scope) string {
+func formatScope(s *orchv1.Scope) string {
 	return recovery.Scope{Keyspace: s.GetKeyspace(), Shard: s.GetShard()}.String()
 }
 
-func healthWord(h controlv1.Health) string {
+func formatHealth(h controlv1.Health) string {
 	return strings.ToLower(strings.TrimPrefix(h.String(), "HEALTH_"))
 }
 
-func typeWord(t *controlv1.TabletStatus, s *controlv1.ShardStatus) string {
+func formatTabletType(t *controlv1.TabletStatus, s *controlv1.ShardStatus) string {
 	if s.GetShard().GetTerm() > 0 && s.GetShard().GetPrimary() == t.GetTablet().GetAlias() {
 		return "primary"
 	}
 	if t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_PRIMARY {
-		return "replica" // a former primary whose record is not yet changed
+		return "replica" // a former primary whose record is not updated yet
 	}
 	return strings.ToLower(strings.TrimPrefix(t.GetTablet().GetType().String(), "TABLET_TYPE_"))
 }
@@ -112,7 +109,7 @@ func term(s *controlv1.ShardStatus) string {
 }
 
 func lag(t *controlv1.TabletStatus, s *controlv1.ShardStatus) string {
-	if typeWord(t, s) == "primary" {
+	if formatTabletType(t, s) == "primary" {
 		return "–"
 	}
 	if t.GetStale() {
@@ -125,7 +122,7 @@ func lag(t *controlv1.TabletStatus, s *controlv1.ShardStatus) string {
 	return d.Round(time.Millisecond).String()
 }
 
-// age is how old the newest report of a tablet is.
+// age formats the age of a tablet's latest report.
 func age(t *controlv1.TabletStatus, status *controlv1.GetStatusResponse) string {
 	if t.GetReceivedAt() == nil {
 		return "never"

@@ -46,8 +46,8 @@ func page(c Cluster, err error) (int, string) {
 func TestPage(t *testing.T) {
 	code, body := page(cluster(), nil)
 	for _, want := range []string{
-		"observe mode: keyspace shop (by ann)", "freeze: keyspace shop until 2026-11-21 12:00:00 UTC (eve: disks)", "under way: shop.fence-tablet-1",
-		"<td>primary_server_dead</td><td></td><td>it is &lt;dead&gt;</td>", ">held back</td><td>it must wait</td>", "<td>set_type begins</td>", "term unknown",
+		"observe mode: keyspace shop (by ann)", "freeze: keyspace shop until 2026-11-21 12:00:00 UTC (eve: disks)", "in progress: shop.fence-tablet-1",
+		"<td>primary_server_dead</td><td></td><td>it is &lt;dead&gt;</td>", ">held back</td><td>it must wait</td>", "<td>set_type is starting</td>", "term unknown",
 	} {
 		if !strings.Contains(body, want) {
 			t.Errorf("%q is not in\n%s", want, body)
@@ -56,13 +56,13 @@ func TestPage(t *testing.T) {
 	if code != 200 || strings.Contains(body, "bob") || strings.Count(body, "<th>finding</th>") != 1 {
 		t.Errorf("%d:\n%s", code, body)
 	}
-	// What is not known is left out, and nothing stands in its place.
+	// Unavailable sections are omitted without a placeholder.
 	bare := cluster()
 	bare.Findings, bare.Policy = nil, nil
 	if code, body := page(bare, nil); code != 200 || !strings.Contains(body, "shop/-80") || strings.Contains(body, "finding") || strings.Contains(body, "observe") {
 		t.Errorf("%d:\n%s", code, body)
 	}
-	if code, body := page(Cluster{}, errors.New("etcd is away")); code != 503 || !strings.Contains(body, "etcd is away") {
+	if code, body := page(Cluster{}, errors.New("etcd is down")); code != 503 || !strings.Contains(body, "etcd is down") {
 		t.Errorf("%d:\n%s", code, body)
 	}
 }

@@ -14,94 +14,89 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// ErrSuperseded refuses what an owner reports about something that is no longer so: another has taken over, or a person has
-// changed the direction. Read the record again and go by that.
+// ErrSuperseded rejects a stale event from an owner: another node has taken over, or an operator has changed the workflow's course. The caller should read the record again.
 var ErrSuperseded = errors.New("superseded")
 
-// Event is something that happened to a workflow.
+// Event is an input to the state machine.
 type Event interface {
 	apply(m *machine) error
 }
 
-// Run names one performance of one step.
+// Run identifies one attempt of one step.
 type Run struct {
-	// Token is the owner's.
+	// Token is the owner's fencing token.
 	Token int64
-	// Operation is the number of the operation, Back its direction.
+	// Operation is the operation's number. Rollback is true if the step is being undone.
 	Operation uint32
-	Back      bool
-	// Step is the place in the list, from 0; Attempt counts from 1 in each direction.
+	Rollback  bool
+	// Step is the zero-based index of the step. Attempt counts from 1 in each direction.
 	Step    int
 	Attempt uint32
 }
 
-// TakeOver is a new owner: the token of its lock is higher than that of any owner before.
+// TakeOver makes a node the owner. Its lock token must be higher than that of every previous owner.
 type TakeOver struct {
 	Owner string
 	Token int64
-	// Idle is what the new owner knows of the record's age by its own clock; zero if it does not.
+	// Idle is the record's age on the new owner's clock, or zero if that is unknown.
 	Idle Idle
 }
 
-// Idle is for how long nothing has happened to a workflow since the write of which Written is the record's time, measured by one clock. The
-// times in a record are by the clocks of whoever wrote it.
+// Idle states how long a record has been unchanged since the write with the timestamp Written. For is measured on a single clock, whereas the timestamps in a record come from the clocks of its writers.
 type Idle struct {
 	Written time.Time
 	For     time.Duration
 }
 
-// Begin is the owner's wish to begin the next step, or to try one again: what Next said with ToBegin.
+// Begin starts or retries the next step. The owner applies it when Next returns ToBegin.
 type Begin struct{ Token int64 }
 
-// Outcome is what came of performing a step.
+// Outcome is the result of one attempt of a step.
 type Outcome struct {
 	Run Run
-	// Err is empty if it was done, or undone when the direction is back.
+	// Err is empty if the step was performed or, during a rollback, undone.
 	Err   string
 	Class workflowv1.ErrorClass
-	// Happened says, for a step of no return that failed, whether it has happened all the same.
+	// Happened reports whether a failed irreversible step took effect anyway.
 	Happened fact.Truth
 	Took     time.Duration
-	// Facts are put over those of the record; nil values take facts away.
+	// Facts are merged into the record's facts. A nil value deletes a fact.
 	Facts Facts
 	Parts []*workflowv1.Part
-	// Evidence takes the place of the record's, if it is not nil.
+	// Evidence, if not nil, replaces the record's evidence.
 	Evidence *workflowv1.Evidence
 }
 
-// Checkpoint records facts in the middle of a step, or of one that was stopped: what the present owner found out in the present
-// operation always counts, whatever a person wanted meanwhile.
+// Checkpoint saves the facts of a running or interrupted step. Facts from the current owner and operation are always accepted, even if an operator has paused or canceled in the meantime.
 type Checkpoint struct {
 	Run   Run
 	Facts Facts
 }
 
-// Pause is a person's wish that nothing more be begun. It takes effect when nothing is held up.
+// Pause is an operator's request to start no further steps. It is deferred while urgent steps are in progress.
 type Pause struct{}
 
-// Resume ends a pause or a wait, and with it the operation's limit of time; a step that waits for its next attempt tries at once.
+// Resume continues a paused or waiting workflow and removes the operation's deadline. A step that is waiting to retry does so immediately.
 type Resume struct{}
 
-// Cancel is a person's wish to have the present operation taken back, and then all that the workflow did before. In a workflow
-// that rests it must be a Start of the kind's operation "cancel".
+// Cancel is an operator's request to roll back the current operation and then all earlier ones. To cancel an idle workflow, Start its kind's "cancel" operation instead.
 type Cancel struct {
 	By   string
 	Args *anypb.Any
 }
 
-// Start begins the next operation of a workflow that rests.
+// Start begins the next operation of an idle workflow.
 type Start struct{ Operation Operation }
 
-// Apply returns the record as it is after the event; w itself is not changed. An error means that nothing happened: ErrSuperseded,
-// or a refusal with a code.
+// Apply returns the record that results from an event, without modifying w. An error, either ErrSuperseded or a coded rejection, means that the event had no effect.
 func Apply(w *workflowv1.Workflow, ev Event, now time.Time) (*workflowv1.Workflow, error) {
 	m := &machine{w: proto.Clone(w).(*workflowv1.Workflow), now: now}
 	m.op = m.w.GetOperation()
 	if Final(m.w.GetState()) {
-		return nil, fmt.Errorf("workflow %s is %s: %w", w.GetId(), StateWord(w.GetState()), ErrSuperseded)
+		return nil, fmt.Errorf("workflow %s is %s: %w", w.GetId(), StateName(w.GetState()), ErrSuperseded)
 	}
 	if m.op == nil {
-		return nil, bad("workflow %s has no operation", w.GetId())
+		return nil, invalidf("workflow %s has no operation", w.GetId())
 	}
 	if err := ev.apply(m); err != nil {
 		return nil, err
@@ -117,10 +112,10 @@ func (e TakeOver) apply(m *machine) error {
 	if e.Token <= m.w.GetOwner().GetToken() {
 		return fmt.Errorf("token %d of %s is not newer than %d of %s: %w", e.Token, e.Owner, m.w.GetOwner().GetToken(), m.w.GetOwner().GetName(), ErrSuperseded)
 	}
-	if Next(m.w).What == Nothing {
-		return fmt.Errorf("workflow %s is %s, there is nothing to take over: %w", m.w.GetId(), StateWord(m.w.GetState()), ErrSuperseded)
+	if Next(m.w).Type == Nothing {
+		return fmt.Errorf("workflow %s is %s, there is nothing to take over: %w", m.w.GetId(), StateName(m.w.GetState()), ErrSuperseded)
 	}
-	m.ownTimes(e.Idle)
+	m.rebaseDeadlines(e.Idle)
 	m.w.Owner = &workflowv1.Owner{
 		Name: proto.String(clip(e.Owner, maxText)), Token: &e.Token, Since: timestamppb.New(m.now),
 		Takeovers: proto.Uint32(m.w.GetOwner().GetTakeovers() + 1),
@@ -130,27 +125,26 @@ func (e TakeOver) apply(m *machine) error {
 		m.op.BeganAt = timestamppb.New(m.now)
 	}
 	if i, ok := m.current(); ok && m.begun(i) && m.op.Steps[i].RetryAt == nil {
-		m.begin(i) // who performed it is gone, and how far it came is for the new owner to find out
+		m.begin(i) // the previous owner is gone and its progress is unknown
 	}
 	m.advance()
 	return nil
 }
 
-// ownTimes makes the times by which something is decided times of the new owner's clock.
-func (m *machine) ownTimes(idle Idle) {
+// rebaseDeadlines converts the operation's deadline and the retry time to the new owner's clock.
+func (m *machine) rebaseDeadlines(idle Idle) {
 	if m.op.GiveUpAt != nil {
-		m.op.GiveUpAt = timestamppb.New(m.op.GetGiveUpAt().AsTime().Add(m.ahead(idle)))
+		m.op.GiveUpAt = timestamppb.New(m.op.GetGiveUpAt().AsTime().Add(m.clockOffset(idle)))
 	}
 	if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
-		if latest := m.now.Add(retryPause(m.op.Steps[i])); m.op.Steps[i].GetRetryAt().AsTime().After(latest) {
+		if latest := m.now.Add(retryDelay(m.op.Steps[i])); m.op.Steps[i].GetRetryAt().AsTime().After(latest) {
 			m.op.Steps[i].RetryAt = timestamppb.New(latest)
 		}
 	}
 }
 
-// ahead is by how much the clock of now is ahead of that of the record's last write. Less than ClockSlack, or more where nobody knows how
-// long nothing happened, counts as time that has passed; a write that is yet to come is a difference in any case.
-func (m *machine) ahead(idle Idle) time.Duration {
+// clockOffset returns how far the local clock is ahead of the clock of the record's last writer. A difference below ClockSlack counts as elapsed time. So does any positive difference if the idle time is unknown. A write in the future can only be due to clock skew.
+func (m *machine) clockOffset(idle Idle) time.Duration {
 	written := m.w.GetUpdatedAt().AsTime()
 	ahead := m.now.Sub(written)
 	switch {
@@ -167,13 +161,13 @@ func (m *machine) ahead(idle Idle) time.Duration {
 
 func (e Begin) apply(m *machine) error {
 	next := Next(m.w)
-	if next.What != ToBegin || e.Token != m.w.GetOwner().GetToken() {
+	if next.Type != ToBegin || e.Token != m.w.GetOwner().GetToken() {
 		return fmt.Errorf("there is nothing to begin: %w", ErrSuperseded)
 	}
-	if next.At.After(m.now) && !next.At.After(m.now.Add(next.Pause)) {
-		return fmt.Errorf("it is not to be tried before %s: %w", next.At.Format(time.RFC3339Nano), ErrSuperseded)
+	if next.At.After(m.now) && !next.At.After(m.now.Add(next.MaxDelay)) {
+		return fmt.Errorf("the next attempt is not due before %s: %w", next.At.Format(time.RFC3339Nano), ErrSuperseded)
 	}
-	if m.advance(); m.moving() {
+	if m.advance(); m.active() {
 		if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
 			m.begin(i)
 		}
@@ -182,19 +176,19 @@ func (e Begin) apply(m *machine) error {
 }
 
 func (e Outcome) apply(m *machine) error {
-	if e.Run.Back != m.op.GetBack() {
-		// A person turned it back meanwhile; what the step leaves for its Undo is kept.
+	if e.Run.Rollback != m.op.GetBack() {
+		// An operator started a rollback in the meantime. Keep the facts, because the step's Undo needs them.
 		return Checkpoint{Run: e.Run, Facts: e.Facts}.apply(m)
 	}
-	s, err := m.performed(e.Run)
+	s, err := m.stepOf(e.Run)
 	if err != nil {
 		return err
 	}
-	m.learn(e.Facts)
+	m.mergeFacts(e.Facts)
 	addTook(s, e.Took)
-	s.Parts = parts(e.Parts)
+	s.Parts = truncateParts(e.Parts)
 	if e.Evidence != nil {
-		m.w.Evidence = evidence(e.Evidence)
+		m.w.Evidence = truncateEvidence(e.Evidence)
 	}
 	if e.Err == "" {
 		m.succeeded(s)
@@ -207,9 +201,9 @@ func (e Outcome) apply(m *machine) error {
 
 func (e Checkpoint) apply(m *machine) error {
 	if e.Run.Token != m.w.GetOwner().GetToken() || e.Run.Operation != m.op.GetNumber() || m.op.EndedAt != nil {
-		return fmt.Errorf("facts of workflow %s came too late: %w", m.w.GetId(), ErrSuperseded)
+		return fmt.Errorf("stale checkpoint for workflow %s: %w", m.w.GetId(), ErrSuperseded)
 	}
-	m.learn(e.Facts)
+	m.mergeFacts(e.Facts)
 	return nil
 }
 
@@ -219,7 +213,7 @@ func (e Pause) apply(m *machine) error {
 		m.w.State = workflowv1.State_STATE_PAUSED.Enum()
 	case workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING:
 		m.w.Pausing = proto.Bool(true)
-		m.pause()
+		m.maybePause()
 	case workflowv1.State_STATE_PAUSED:
 	default:
 		return m.refuse("there is nothing to pause")
@@ -233,27 +227,27 @@ func (e Resume) apply(m *machine) error {
 	case workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING:
 		m.w.Pausing = nil
 		if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
-			m.op.Steps[i].RetryAt = atOnce()
+			m.op.Steps[i].RetryAt = immediately()
 		}
 	case workflowv1.State_STATE_PAUSED, workflowv1.State_STATE_WAITING:
-		m.op.GiveUpAt = nil // the time is a person's affair from here on
-		m.goOn()
+		m.op.GiveUpAt = nil // the operator now decides how long to wait
+		m.resume()
 	default:
 		return m.refuse("there is nothing to resume")
 	}
 	return nil
 }
 
-// Amend replaces the arguments of the operation that is under way, whose steps must stay the same, and lets it go on at once.
+// Amend replaces the arguments of the current operation and resumes it immediately. Its steps must stay the same.
 type Amend struct {
-	// Operation is its number.
+	// Operation is the number of the operation to amend.
 	Operation uint32
 	Args      *anypb.Any
 }
 
 func (e Amend) apply(m *machine) error {
 	if m.op.GetNumber() != e.Operation || m.op.EndedAt != nil {
-		return m.refuse("the operation is over")
+		return m.refuse("the operation has finished")
 	}
 	m.op.Args = e.Args
 	return Resume{}.apply(m)
@@ -264,42 +258,42 @@ func (e Cancel) apply(m *machine) error {
 	switch {
 	case state == workflowv1.State_STATE_RESTING:
 		if m.w.GetCancelling() != nil {
-			return nil // it is about to
+			return nil // a cancel is already pending
 		}
-		return m.refuse("it rests; the kind's operation cancel must be started")
+		return m.refuse("an idle workflow is canceled by starting its cancel operation")
 	case m.op.GetCancels():
 		if e.Args != nil {
 			m.op.Args = e.Args
 		}
 	default:
-		if step, why, past := PastReturn(m.w); past {
-			return errcode.New(errcode.WorkflowNoReturn, m.w.GetId(), fmt.Sprintf("step %q cannot be taken back: %s", step, why), wayOut(m.op))
+		if step, why, past := PastPointOfNoReturn(m.w); past {
+			return errcode.New(errcode.WorkflowNoReturn, m.w.GetId(), fmt.Sprintf("step %q cannot be rolled back: %s", step, why), cancelHint(m.op))
 		}
 		m.w.Cancelling = &workflowv1.Cancelling{By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now), Args: e.Args}
 	}
 	if state == workflowv1.State_STATE_PAUSED || state == workflowv1.State_STATE_WAITING {
-		m.goOn()
+		m.resume()
 	} else if i, ok := m.current(); ok && m.op.Steps[i].RetryAt != nil {
-		m.op.Steps[i].RetryAt = atOnce() // the arguments may help
+		m.op.Steps[i].RetryAt = immediately() // the new arguments may let it succeed
 	}
 	m.w.Pausing = nil
 	if !m.op.GetCancels() && !m.op.GetBack() {
-		m.turnBack("", workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
-		m.settle()
+		m.startRollback("", workflowv1.ErrorClass_ERROR_CLASS_UNSPECIFIED)
+		m.maybeFinish()
 	}
 	return nil
 }
 
-func wayOut(op *workflowv1.Operation) string {
+func cancelHint(op *workflowv1.Operation) string {
 	if op.GetWayOut() != "" {
 		return op.GetWayOut()
 	}
-	return "let it end"
+	return "let the workflow finish"
 }
 
 func (e Start) apply(m *machine) error {
 	if m.w.GetState() != workflowv1.State_STATE_RESTING {
-		return m.refuse(fmt.Sprintf("the operation %s is not over", m.op.GetName()))
+		return m.refuse(fmt.Sprintf("operation %s has not finished", m.op.GetName()))
 	}
 	op, err := e.Operation.record(m.op.GetNumber() + 1)
 	if err != nil {
@@ -309,7 +303,7 @@ func (e Start) apply(m *machine) error {
 	if op.GetCancels() {
 		m.w.Cancelling = nil
 	} else if m.w.GetCancelling() != nil {
-		return m.refuse("it is being cancelled")
+		return m.refuse("it is being canceled")
 	}
 	return nil
 }

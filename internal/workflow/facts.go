@@ -11,26 +11,25 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Facts are what steps leave for later steps, by name. What is absent, or of another type than asked for, is not known: it is
-// never zero or empty by itself.
+// Facts are named values that steps store for later steps. A fact that is absent or has a different type is unknown; it never reads as zero or empty.
 type Facts map[string]*workflowv1.Value
 
-// Text makes a fact of a text; what is no UTF-8 in it becomes question marks. Bytes that must stay as they are belong into Data.
+// Text returns a string value. Invalid UTF-8 is replaced with question marks, so use Data for arbitrary bytes.
 func Text(s string) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Text{Text: strings.ToValidUTF8(s, "?")}}
 }
 
-// Number makes a fact of a number.
+// Number returns an integer value.
 func Number(n int64) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Number{Number: n}}
 }
 
-// Flag makes a fact of a condition.
+// Flag returns a boolean value.
 func Flag(b bool) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Flag{Flag: b}}
 }
 
-// Texts makes a fact of a list, which is copied, with the rule of Text for each.
+// Texts returns a value that holds a copy of list. Each string is sanitized as in Text.
 func Texts(list []string) *workflowv1.Value {
 	values := make([]string, len(list))
 	for i, s := range list {
@@ -39,17 +38,17 @@ func Texts(list []string) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Texts{Texts: &workflowv1.TextList{Values: values}}}
 }
 
-// Data makes a fact of bytes, which are copied.
+// Data returns a value that holds a copy of b.
 func Data(b []byte) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Data{Data: append([]byte{}, b...)}}
 }
 
-// Time makes a fact of an instant.
+// Time returns a timestamp value.
 func Time(t time.Time) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Time{Time: timestamppb.New(t)}}
 }
 
-// Text returns a text, and whether it is known.
+// Text returns a string fact and whether it is known.
 func (f Facts) Text(name string) (string, bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Text)
 	if !ok {
@@ -58,7 +57,7 @@ func (f Facts) Text(name string) (string, bool) {
 	return k.Text, true
 }
 
-// Number returns a number, and whether it is known.
+// Number returns an integer fact and whether it is known.
 func (f Facts) Number(name string) (int64, bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Number)
 	if !ok {
@@ -67,7 +66,7 @@ func (f Facts) Number(name string) (int64, bool) {
 	return k.Number, true
 }
 
-// Flag returns a condition, and whether it is known.
+// Flag returns a boolean fact and whether it is known.
 func (f Facts) Flag(name string) (value, known bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Flag)
 	if !ok {
@@ -76,7 +75,7 @@ func (f Facts) Flag(name string) (value, known bool) {
 	return k.Flag, true
 }
 
-// Texts returns a list that belongs to the caller, and whether it is known; a known list may be empty.
+// Texts returns a copy of a list fact and whether it is known. A known list may be empty.
 func (f Facts) Texts(name string) ([]string, bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Texts)
 	if !ok {
@@ -85,7 +84,7 @@ func (f Facts) Texts(name string) ([]string, bool) {
 	return append([]string{}, k.Texts.GetValues()...), true
 }
 
-// Data returns bytes that belong to the caller, and whether they are known.
+// Data returns a copy of a bytes fact and whether it is known.
 func (f Facts) Data(name string) ([]byte, bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Data)
 	if !ok {
@@ -94,7 +93,7 @@ func (f Facts) Data(name string) ([]byte, bool) {
 	return append([]byte{}, k.Data...), true
 }
 
-// Time returns an instant, and whether it is known.
+// Time returns a timestamp fact and whether it is known.
 func (f Facts) Time(name string) (time.Time, bool) {
 	k, ok := f[name].GetKind().(*workflowv1.Value_Time)
 	if !ok {
@@ -103,15 +102,15 @@ func (f Facts) Time(name string) (time.Time, bool) {
 	return k.Time.AsTime(), true
 }
 
-// CheckFacts says whether these facts, merged into those of a record, would still fit.
-func CheckFacts(present, more Facts) error {
-	all := make(Facts, len(present)+len(more))
-	merge(all, present)
+// CheckFacts returns an error if merging more into current would exceed the record's limits.
+func CheckFacts(current, more Facts) error {
+	all := make(Facts, len(current)+len(more))
+	merge(all, current)
 	merge(all, more)
 	return checkFacts(all)
 }
 
-// merge puts facts over others; a nil value takes one away.
+// merge copies facts, overwriting existing ones. A nil value deletes a fact.
 func merge(into, from Facts) {
 	for name, v := range from {
 		if v == nil {
@@ -124,26 +123,26 @@ func merge(into, from Facts) {
 
 func checkFacts(f Facts) error {
 	if len(f) > MaxFacts {
-		return bad("%d facts are more than %d", len(f), MaxFacts)
+		return invalidf("%d facts exceed the limit of %d", len(f), MaxFacts)
 	}
 	total := 0
 	for _, name := range sortedNames(f) {
 		if name == "" || len(name) > maxName || !utf8.ValidString(name) {
-			return bad("fact name %.40q has %d bytes, not 1 to %d", name, len(name), maxName)
+			return invalidf("fact name %.40q has %d bytes, must have 1 to %d", name, len(name), maxName)
 		}
 		// Tags and lengths of a map's entry take at most 16 bytes.
 		total += len(name) + proto.Size(f[name]) + 16
 	}
 	if total > MaxFactBytes {
-		return bad("the facts take %d bytes, the limit is %d", total, MaxFactBytes)
+		return invalidf("the facts take %d bytes, the limit is %d", total, MaxFactBytes)
 	}
 	return nil
 }
 
-// dropLongFacts leaves, after the end, only what a person may want to read.
+// dropLongFacts removes large facts from a finished workflow and keeps those that an operator may want to read.
 func dropLongFacts(w *workflowv1.Workflow) {
 	for _, name := range sortedNames(w.GetFacts()) {
-		if proto.Size(w.GetFacts()[name]) > finalFactBytes {
+		if proto.Size(w.GetFacts()[name]) > maxFinalFactBytes {
 			delete(w.Facts, name)
 			w.DroppedFacts = append(w.DroppedFacts, name)
 		}

@@ -10,48 +10,48 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Limits of a record. Together they stay under the 1 MiB that the topology allows for one (see the arithmetic below).
+// Record size limits. Their sum, maxTotal, stays below the topology's limit of 1 MiB per record.
 const (
-	// MaxSteps is the length of an operation's list.
+	// MaxSteps is the maximum number of steps in an operation.
 	MaxSteps = 64
-	// MaxParts is how many targets of a step are kept with their outcome; the failed ones come first.
+	// MaxParts is the number of per-target results kept for a step. Failures take priority.
 	MaxParts = 12
 	// MaxTries bounds Step.Tries.
 	MaxTries = 1000
-	// MaxFacts is how many facts there are, MaxFactBytes how long their names and values are together: four GTID sets of 100 KB and more.
+	// MaxFacts limits the number of facts. MaxFactBytes limits the total size of their names and values, leaving room for four GTID sets of over 100 KB.
 	MaxFacts     = 256
 	MaxFactBytes = 480 << 10
-	// MaxClaims leaves room in a transaction of 100 changes for the record and for the locks' comparisons.
+	// MaxClaims leaves room for the record and the lock comparisons in a transaction of 100 operations.
 	MaxClaims     = 80
 	maxClaimBytes = 256
-	// maxSpecBytes bounds a spec, and the arguments of an operation and of a cancel.
+	// maxSpecBytes limits a spec. maxArgsBytes limits the arguments of an operation or a cancel.
 	maxSpecBytes     = 64 << 10
 	maxArgsBytes     = 16 << 10
 	maxHistory       = 16
 	maxEvidenceBytes = 64 << 10
-	// finalFactBytes is how long a fact may be to be kept after the end.
-	finalFactBytes = 1 << 10
+	// maxFinalFactBytes is the size of the largest fact that a finished workflow keeps.
+	maxFinalFactBytes = 1 << 10
 
 	maxName  = 64
 	maxText  = 256
 	maxError = 512
-	// A part: target, detail and error, with some 40 bytes of tags and time.
+	// Size of a per-target result: target, detail and error, plus about 40 bytes of tags and duration.
 	maxPart = maxName + maxText/2 + maxError/4 + 40
-	// A step: its texts and its parts, with some 100 bytes of tags, counts and times.
+	// Size of a step: its strings and per-target results, plus about 100 bytes of tags, counters and times.
 	maxStep = maxName + 2*maxText + maxError + MaxParts*maxPart + 100
-	// An operation that ended: its texts, with some 40 bytes of tags and times.
+	// Size of a history entry: its strings, plus about 40 bytes of tags and times.
 	maxEnded = 2*maxName + maxError + 40
-	// What stands in a record once: ids, names, titles, the operation's own texts.
+	// Size of the fields that occur once: IDs, names, title and the operation's strings.
 	maxRest = 8 << 10
 
 	maxTotal = MaxSteps*maxStep + MaxFactBytes + MaxClaims*(maxClaimBytes+4) + maxSpecBytes + 2*maxArgsBytes +
 		maxHistory*maxEnded + maxEvidenceBytes + maxRest
 )
 
-// A constant that does not fit its type does not compile: the sum is under 1 MiB.
+// Compile-time assertion that the total does not exceed 1 MiB.
 const _ uint = 1<<20 - maxTotal
 
-// clip shortens a text to at most n bytes, at the border of a character. Control characters that would spoil a terminal become spaces.
+// clip truncates s to at most n bytes on a rune boundary. It replaces control characters, which could garble a terminal, with spaces.
 func clip(s string, n int) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r == utf8.RuneError {
@@ -70,7 +70,7 @@ func clip(s string, n int) string {
 	return s[:cut] + more
 }
 
-// checkRecord refuses what would not fit.
+// checkRecord returns an error if the record exceeds a limit.
 func checkRecord(w *workflowv1.Workflow) error {
 	for _, m := range []struct {
 		what        string
@@ -83,26 +83,25 @@ func checkRecord(w *workflowv1.Workflow) error {
 		{"the arguments of the cancel", proto.Size(w.GetCancelling().GetArgs()), maxArgsBytes},
 	} {
 		if m.size > m.limit {
-			return bad("workflow %s: %s takes %d bytes, the limit is %d", w.GetId(), m.what, m.size, m.limit)
+			return invalidf("workflow %s: %s takes %d bytes, the limit is %d", w.GetId(), m.what, m.size, m.limit)
 		}
 	}
 	if w.GetKind() == "" {
-		return bad("workflow %s has no kind", w.GetId())
+		return invalidf("workflow %s has no kind", w.GetId())
 	}
 	if len(w.GetClaims()) > MaxClaims {
-		return bad("workflow %s makes %d claims, the limit is %d", w.GetId(), len(w.GetClaims()), MaxClaims)
+		return invalidf("workflow %s has %d claims, the limit is %d", w.GetId(), len(w.GetClaims()), MaxClaims)
 	}
 	for _, c := range w.GetClaims() {
 		if c == "" || len(c) > maxClaimBytes || !utf8.ValidString(c) {
-			return bad("workflow %s: the claim %.40q has %d bytes, not 1 to %d", w.GetId(), c, len(c), maxClaimBytes)
+			return invalidf("workflow %s: claim %.40q has %d bytes, must have 1 to %d", w.GetId(), c, len(c), maxClaimBytes)
 		}
 	}
 	return checkFacts(w.GetFacts())
 }
 
-// evidence brings what a recovery was decided by within its limit, so that no recovery fails because too much was seen: the
-// observations that come last are left out, and that is said.
-func evidence(e *workflowv1.Evidence) *workflowv1.Evidence {
+// truncateEvidence returns a copy of e that fits the size limit, so that large evidence never makes a recovery fail. It drops the last entries and records how many.
+func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 	if e == nil {
 		return nil
 	}
@@ -122,7 +121,7 @@ func evidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 			*f = clip(*f, maxText)
 		}
 	}
-	// Unknowns and alternatives may take half of it at most.
+	// Unknowns and alternatives may use at most half of the space.
 	const half, room = maxEvidenceBytes / 2, 100
 	all := len(e.Observations) + len(e.Unknown) + len(e.Alternatives)
 	for len(e.Alternatives) > 0 && proto.Size(&workflowv1.Evidence{Unknown: e.Unknown, Alternatives: e.Alternatives}) > half {
@@ -135,39 +134,39 @@ func evidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 		e.Observations = e.Observations[:len(e.Observations)*3/4]
 	}
 	if left := all - len(e.Observations) - len(e.Unknown) - len(e.Alternatives); left > 0 {
-		e.Unknown = append(e.Unknown, fmt.Sprintf("%d entries were left out, there was no room for them", left))
+		e.Unknown = append(e.Unknown, fmt.Sprintf("%d entries omitted because of the size limit", left))
 	}
 	return e
 }
 
-// parts keeps the outcomes of single targets within their limits: what failed first, and shortened.
-func parts(in []*workflowv1.Part) []*workflowv1.Part {
-	var failed, well []*workflowv1.Part
+// truncateParts shortens per-target results and limits their number, keeping failures first.
+func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
+	var failed, succeeded []*workflowv1.Part
 	for _, p := range in {
 		q := &workflowv1.Part{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
 		if p.GetDetail() != "" {
 			q.Detail = proto.String(clip(p.GetDetail(), maxText/2))
 		}
 		if p.Error == nil {
-			well = append(well, q)
+			succeeded = append(succeeded, q)
 			continue
 		}
 		q.Error = proto.String(clip(p.GetError(), maxError/4))
 		failed = append(failed, q)
 	}
-	all := append(failed, well...)
+	all := append(failed, succeeded...)
 	if len(in) <= MaxParts {
-		return inOrder(in, all)
+		return restoreOrder(in, all)
 	}
 	return all[:MaxParts]
 }
 
-// inOrder gives shortened parts the order of the originals, where all were kept: the order in which they began.
-func inOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
-	failed, well := 0, 0
+// restoreOrder puts the shortened results back into their original start order. It requires that none was dropped.
+func restoreOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
+	failed, succeeded := 0, 0
 	for _, p := range in {
 		if p.Error != nil {
-			well++
+			succeeded++
 		}
 	}
 	out := make([]*workflowv1.Part, len(in))
@@ -176,8 +175,8 @@ func inOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
 			out[i] = short[failed]
 			failed++
 		} else {
-			out[i] = short[well]
-			well++
+			out[i] = short[succeeded]
+			succeeded++
 		}
 	}
 	return out

@@ -16,61 +16,60 @@ import (
 )
 
 const (
-	// firstRetry is the pause after a step's first failure; it doubles up to mostRetry, where something is held up only to
-	// urgentRetry.
-	firstRetry  = 250 * time.Millisecond
-	mostRetry   = 30 * time.Second
-	urgentRetry = time.Second
+	// minRetryDelay is the delay after a step's first failure. It doubles up to maxRetryDelay, or up to maxUrgentRetryDelay for an urgent step.
+	minRetryDelay       = 250 * time.Millisecond
+	maxRetryDelay       = 30 * time.Second
+	maxUrgentRetryDelay = time.Second
 )
 
-// ClockSlack is how far apart the clocks of two owners may be before that is told from time that passed between them.
+// ClockSlack is the clock difference between two owners below which skew is treated as elapsed time.
 const ClockSlack = 5 * time.Second
 
-// atOnce is past by any clock.
-func atOnce() *timestamppb.Timestamp { return &timestamppb.Timestamp{} }
+// immediately returns a timestamp that is in the past on every clock.
+func immediately() *timestamppb.Timestamp { return &timestamppb.Timestamp{} }
 
-// What is the sort of thing that a workflow's owner has to do.
-type What uint8
+// ActionType is the kind of action that a workflow's owner must take next.
+type ActionType uint8
 
-// The things to do.
+// Action types.
 const (
-	// Nothing is to be done until a person says so; or ever, if the workflow is final.
-	Nothing What = iota
-	// ToTakeOver needs an owner first.
+	// Nothing means that the workflow is final or needs an operator's command.
+	Nothing ActionType = iota
+	// ToTakeOver means that the workflow needs an owner.
 	ToTakeOver
-	// ToBegin is a Begin, at the given time.
+	// ToBegin means applying Begin at Action.At.
 	ToBegin
-	// ToPerform is the code of the step that is recorded as begun, and then its Outcome.
+	// ToPerform means running the step that is recorded as begun and then applying its Outcome.
 	ToPerform
-	// ToCancel is a Start of the kind's operation "cancel".
+	// ToCancel means applying Start with the kind's "cancel" operation.
 	ToCancel
 )
 
 // Action is what a workflow's owner has to do next.
 type Action struct {
-	What What
-	// Run is what to perform.
+	Type ActionType
+	// Run identifies the attempt to perform.
 	Run Run
-	// At is when to begin; the zero time is at once. Pause is the longest wait until then by any clock: that of the record may have been set back since.
-	At    time.Time
-	Pause time.Duration
+	// At is when to begin; zero means immediately. MaxDelay caps the wait, in case the clock has been set back since the record was written.
+	At       time.Time
+	MaxDelay time.Duration
 }
 
-// Changed says whether a step was begun that changes anything, though it may have been taken back since.
+// Changed reports whether any step with side effects was begun, even if it has since been rolled back.
 func Changed(op *workflowv1.Operation) bool {
 	return slices.ContainsFunc(op.GetSteps(), func(s *workflowv1.Step) bool { return !s.GetReadOnly() && s.BeganAt != nil })
 }
 
-// Next says what is to be done. It depends on the record alone.
+// Next returns the owner's next action. It depends only on the record.
 func Next(w *workflowv1.Workflow) Action {
 	m := &machine{w: w, op: w.GetOperation()}
 	switch w.GetState() {
 	case workflowv1.State_STATE_PENDING:
-		return Action{What: ToTakeOver}
+		return Action{Type: ToTakeOver}
 	case workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING:
 	case workflowv1.State_STATE_RESTING:
 		if w.GetCancelling() != nil {
-			return Action{What: ToCancel}
+			return Action{Type: ToCancel}
 		}
 		return Action{}
 	default:
@@ -79,25 +78,25 @@ func Next(w *workflowv1.Workflow) Action {
 	i, ok := m.current()
 	switch {
 	case !ok:
-		return Action{What: ToBegin} // everything is undone already: the owner's next write says so
+		return Action{Type: ToBegin} // fully undone; the next write finishes the operation
 	case m.op.Steps[i].RetryAt != nil:
-		return Action{What: ToBegin, At: m.op.Steps[i].GetRetryAt().AsTime(), Pause: retryPause(m.op.Steps[i])}
+		return Action{Type: ToBegin, At: m.op.Steps[i].GetRetryAt().AsTime(), MaxDelay: retryDelay(m.op.Steps[i])}
 	case !m.begun(i):
-		return Action{What: ToBegin}
+		return Action{Type: ToBegin}
 	}
-	return Action{What: ToPerform, Run: Run{
-		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Back: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts(),
+	return Action{Type: ToPerform, Run: Run{
+		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts(),
 	}}
 }
 
-// machine is a record that is being changed.
+// machine holds a record while an event is applied to it.
 type machine struct {
 	w   *workflowv1.Workflow
 	op  *workflowv1.Operation
 	now time.Time
 }
 
-// current is the step that is under way or comes next in the present direction; ok is false at the end of the list.
+// current returns the index of the running or next step in the current direction. ok is false if no step is left.
 func (m *machine) current() (i int, ok bool) {
 	if m.op.GetBack() {
 		for i := len(m.op.GetSteps()) - 1; i >= 0; i-- {
@@ -115,34 +114,34 @@ func (m *machine) current() (i int, ok bool) {
 	return 0, false
 }
 
-// begun says whether the step is recorded as begun in the present direction.
-func (m *machine) begun(i int) bool { return m.op.Steps[i].GetState() == m.beginning() }
+// begun reports whether step i is recorded as begun in the current direction.
+func (m *machine) begun(i int) bool { return m.op.Steps[i].GetState() == m.activeStepState() }
 
-func (m *machine) beginning() workflowv1.StepState {
+func (m *machine) activeStepState() workflowv1.StepState {
 	if m.op.GetBack() {
 		return workflowv1.StepState_STEP_STATE_UNDOING
 	}
 	return workflowv1.StepState_STEP_STATE_BEGUN
 }
 
-// moving says whether steps may be begun.
-func (m *machine) moving() bool {
+// active reports whether the workflow's state allows steps to begin.
+func (m *machine) active() bool {
 	return m.w.GetState() == workflowv1.State_STATE_RUNNING || m.w.GetState() == workflowv1.State_STATE_UNDOING
 }
 
-// performed returns the step of a run that is still the present one.
-func (m *machine) performed(r Run) (*workflowv1.Step, error) {
+// stepOf returns the step of r, or ErrSuperseded if r is no longer the current attempt.
+func (m *machine) stepOf(r Run) (*workflowv1.Step, error) {
 	i, ok := m.current()
-	present := ok && m.begun(i) && (m.moving() || m.w.GetState() == workflowv1.State_STATE_PAUSED) && m.op.Steps[i].RetryAt == nil &&
-		r == Run{Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Back: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts()}
-	if !present {
-		return nil, fmt.Errorf("workflow %s has gone on without attempt %d of step %d: %w", m.w.GetId(), r.Attempt, r.Step, ErrSuperseded)
+	isCurrent := ok && m.begun(i) && (m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED) && m.op.Steps[i].RetryAt == nil &&
+		r == Run{Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts()}
+	if !isCurrent {
+		return nil, fmt.Errorf("workflow %s: attempt %d of step %d is no longer current: %w", m.w.GetId(), r.Attempt, r.Step, ErrSuperseded)
 	}
 	return m.op.Steps[i], nil
 }
 
-// learn puts facts over those of the record.
-func (m *machine) learn(f Facts) {
+// mergeFacts merges f into the record's facts.
+func (m *machine) mergeFacts(f Facts) {
 	if len(f) == 0 {
 		return
 	}
@@ -152,18 +151,18 @@ func (m *machine) learn(f Facts) {
 	merge(m.w.Facts, f)
 }
 
-// begin records, before it is performed, that a step may have been done (or taken back) from now on.
+// begin marks a step as begun before it runs. From then on it may have taken effect or, during a rollback, been undone.
 func (m *machine) begin(i int) {
 	s := m.op.Steps[i]
 	if !m.begun(i) || s.BeganAt == nil {
 		s.BeganAt = timestamppb.New(m.now)
 	}
-	s.State = m.beginning().Enum()
+	s.State = m.activeStepState().Enum()
 	s.Attempts = proto.Uint32(s.GetAttempts() + 1)
 	s.RetryAt = nil
 }
 
-// succeeded records that a step is done, or taken back.
+// succeeded marks a step as done or, during a rollback, as undone.
 func (m *machine) succeeded(s *workflowv1.Step) {
 	s.State = workflowv1.StepState_STEP_STATE_DONE.Enum()
 	if m.op.GetBack() {
@@ -171,7 +170,7 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 	}
 }
 
-// failed decides what follows from a failure: try again, take everything back, or ask a person.
+// failed handles a step failure by retrying, rolling back or waiting for an operator.
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 	s.Failures = proto.Uint32(s.GetFailures() + 1)
 	s.LastError, s.ErrorClass = proto.String(clip(e.Err, maxError)), e.Class.Enum()
@@ -185,51 +184,51 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 			s.State = workflowv1.StepState_STEP_STATE_PENDING.Enum()
 		}
 	}
-	// What has perhaps happened is looked at again: once that is known nobody has to be waited for.
-	unclear := forward && s.NoReturn != nil && e.Happened == fact.Unknown
-	hopeless := e.Class == workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS && !unclear
-	_, _, past := PastReturn(m.w)
-	enough := hopeless || forward && !past && s.GetFailures() >= s.GetTries()
+	// Retry an irreversible step with an unknown result even after a permanent error. Once the result is known, no operator is needed.
+	ambiguous := forward && s.NoReturn != nil && e.Happened == fact.Unknown
+	permanent := e.Class == workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS && !ambiguous
+	_, _, past := PastPointOfNoReturn(m.w)
+	exhausted := permanent || forward && !past && s.GetFailures() >= s.GetTries()
 	switch {
-	case !enough:
+	case !exhausted:
 		m.retry(s)
 	case forward && !past && !s.GetKeep():
-		m.turnBack(fmt.Sprintf("step %q: %s", s.GetName(), s.GetLastError()), e.Class)
+		m.startRollback(fmt.Sprintf("step %q: %s", s.GetName(), s.GetLastError()), e.Class)
 	default:
-		m.wait(s)
+		m.waitForOperator(s)
 	}
 }
 
-// retry lets a step be tried again after a pause that grows with its failures.
-func (m *machine) retry(s *workflowv1.Step) { s.RetryAt = timestamppb.New(m.now.Add(retryPause(s))) }
+// retry schedules the step's next attempt with exponential backoff.
+func (m *machine) retry(s *workflowv1.Step) { s.RetryAt = timestamppb.New(m.now.Add(retryDelay(s))) }
 
-// retryPause is how long to wait after the step's last failure.
-func retryPause(s *workflowv1.Step) time.Duration {
-	pause, most := firstRetry, mostRetry
+// retryDelay returns the delay after the step's latest failure.
+func retryDelay(s *workflowv1.Step) time.Duration {
+	delay, limit := minRetryDelay, maxRetryDelay
 	if s.GetUrgent() {
-		most = urgentRetry
+		limit = maxUrgentRetryDelay
 	}
 	for range min(max(s.GetFailures(), 1)-1, 16) {
-		pause = min(2*pause, most)
+		delay = min(2*delay, limit)
 	}
-	return pause
+	return delay
 }
 
-// wait asks for a person.
-func (m *machine) wait(s *workflowv1.Step) {
+// waitForOperator stops the workflow until an operator resumes or cancels it.
+func (m *machine) waitForOperator(s *workflowv1.Step) {
 	doing := "step"
 	if m.op.GetBack() {
-		doing = "taking back step"
+		doing = "rollback of step"
 	}
-	text := fmt.Sprintf("%s %q failed: %s. Cure that, then resume", doing, s.GetName(), clip(s.GetLastError(), maxText))
-	if _, _, past := PastReturn(m.w); !past && !m.op.GetBack() {
+	text := fmt.Sprintf("%s %q failed: %s. Fix the cause, then resume", doing, s.GetName(), clip(s.GetLastError(), maxText))
+	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetBack() {
 		text += ", or cancel"
 	}
 	m.w.State, m.w.WaitingFor, m.w.Pausing = workflowv1.State_STATE_WAITING.Enum(), &text, nil
 }
 
-// goOn ends a pause or a wait. Whatever was begun is begun again by the owner.
-func (m *machine) goOn() {
+// resume leaves the paused or waiting state. The owner retries any step that had begun.
+func (m *machine) resume() {
 	m.w.WaitingFor, m.w.Pausing = nil, nil
 	switch {
 	case m.op.GetBack():
@@ -241,12 +240,12 @@ func (m *machine) goOn() {
 		m.w.State = workflowv1.State_STATE_RUNNING.Enum()
 	}
 	if i, ok := m.current(); ok && m.op.Steps[i].GetAttempts() > 0 {
-		m.op.Steps[i].Failures, m.op.Steps[i].RetryAt = proto.Uint32(0), atOnce()
+		m.op.Steps[i].Failures, m.op.Steps[i].RetryAt = proto.Uint32(0), immediately()
 	}
 }
 
-// turnBack changes the direction. An empty reason means that a person wants it.
-func (m *machine) turnBack(reason string, class workflowv1.ErrorClass) {
+// startRollback reverses the operation. An empty reason means that an operator requested it.
+func (m *machine) startRollback(reason string, class workflowv1.ErrorClass) {
 	m.op.Back = proto.Bool(true)
 	if reason != "" {
 		m.op.Error, m.op.ErrorClass = proto.String(clip(reason, maxError)), class.Enum()
@@ -259,18 +258,17 @@ func (m *machine) turnBack(reason string, class workflowv1.ErrorClass) {
 	}
 }
 
-// advance makes of the owner's event what follows from it: the direction after the time is up, the end, a pause, or the next
-// step's beginning, which is recorded by the same write.
+// advance applies the consequences of an owner's event in the same write. It starts a rollback if the deadline has passed, and then finishes the operation, pauses, or begins the next step.
 func (m *machine) advance() {
-	if !m.moving() {
+	if !m.active() {
 		return
 	}
-	if _, _, past := PastReturn(m.w); !m.op.GetBack() && !past && m.op.GetGiveUpAt() != nil && !m.now.Before(m.op.GetGiveUpAt().AsTime()) {
+	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetBack() && !past && m.op.GetGiveUpAt() != nil && !m.now.Before(m.op.GetGiveUpAt().AsTime()) {
 		if i, ok := m.current(); ok {
-			m.turnBack(m.late(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL)
+			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL)
 		}
 	}
-	if m.settle(); !m.moving() || m.pause() {
+	if m.maybeFinish(); !m.active() || m.maybePause() {
 		return
 	}
 	if i, ok := m.current(); ok && !m.begun(i) && m.op.Steps[i].RetryAt == nil {
@@ -278,17 +276,17 @@ func (m *machine) advance() {
 	}
 }
 
-// late says in words that the time is up.
-func (m *machine) late(s *workflowv1.Step) string {
-	text := fmt.Sprintf("the time of %s was up in step %q", m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
+// timeoutMessage describes an operation that has exceeded its deadline.
+func (m *machine) timeoutMessage(s *workflowv1.Step) string {
+	text := fmt.Sprintf("timed out after %s in step %q", m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
 	if s.LastError != nil && s.GetFailures() > 0 {
 		text += ": " + s.GetLastError()
 	}
 	return text
 }
 
-// settle passes over steps that need no undoing, and ends the operation at the end of the list.
-func (m *machine) settle() {
+// maybeFinish skips read-only steps during a rollback and finishes the operation if no step is left.
+func (m *machine) maybeFinish() {
 	for m.op.GetBack() {
 		i, ok := m.current()
 		if !ok || !m.op.Steps[i].GetReadOnly() {
@@ -301,18 +299,18 @@ func (m *machine) settle() {
 	}
 }
 
-// pause stops if a person wants it and nothing is held up; it says whether it did.
-func (m *machine) pause() bool {
+// maybePause pauses if a pause was requested and no urgent step is in progress. It reports whether it paused.
+func (m *machine) maybePause() bool {
 	i, ok := m.current()
-	if !ok || !m.w.GetPausing() || m.holding(i) {
+	if !ok || !m.w.GetPausing() || m.inUrgentSection(i) {
 		return false
 	}
 	m.w.State, m.w.Pausing = workflowv1.State_STATE_PAUSED.Enum(), nil
 	return true
 }
 
-// holding says whether something is held up at step i: it is urgent and has been begun, or stands behind one that is urgent too.
-func (m *machine) holding(i int) bool {
+// inUrgentSection reports whether step i is urgent and has either begun or follows another urgent step.
+func (m *machine) inUrgentSection(i int) bool {
 	s := m.op.Steps[i]
 	if !s.GetUrgent() {
 		return false
@@ -320,7 +318,7 @@ func (m *machine) holding(i int) bool {
 	return s.GetState() != workflowv1.StepState_STEP_STATE_PENDING || i > 0 && m.op.Steps[i-1].GetUrgent()
 }
 
-// finish ends the operation, and with it perhaps the workflow.
+// finish ends the operation. The workflow becomes idle if it has a stage, and final otherwise.
 func (m *machine) finish() {
 	m.op.EndedAt = timestamppb.New(m.now)
 	ended := &workflowv1.Ended{
@@ -351,9 +349,9 @@ func (m *machine) finish() {
 	dropLongFacts(m.w)
 }
 
-// refuse is the answer to a person who wants what the state does not allow.
+// refuse returns the error for a request that the current state does not allow.
 func (m *machine) refuse(why string) error {
-	return errcode.New(errcode.WorkflowRefused, m.w.GetId(), StateWord(m.w.GetState()), why)
+	return errcode.New(errcode.WorkflowRefused, m.w.GetId(), StateName(m.w.GetState()), why)
 }
 
 func addTook(s *workflowv1.Step, took time.Duration) {
@@ -362,8 +360,8 @@ func addTook(s *workflowv1.Step, took time.Duration) {
 
 func sortedNames(f Facts) []string { return slices.Sorted(maps.Keys(f)) }
 
-// StateWord is a state in words for people.
-func StateWord(s workflowv1.State) string {
+// StateName returns the display name of a state.
+func StateName(s workflowv1.State) string {
 	switch s {
 	case workflowv1.State_STATE_PENDING:
 		return "pending"
@@ -374,9 +372,9 @@ func StateWord(s workflowv1.State) string {
 	case workflowv1.State_STATE_PAUSED:
 		return "paused"
 	case workflowv1.State_STATE_WAITING:
-		return "waiting for a person"
+		return "waiting for an operator"
 	case workflowv1.State_STATE_RESTING:
-		return "resting"
+		return "idle"
 	case workflowv1.State_STATE_DONE:
 		return "done"
 	case workflowv1.State_STATE_CANCELLED:

@@ -42,9 +42,9 @@ func apply(t *testing.T, w *workflowv1.Workflow, events ...workflow.Event) *work
 	return w
 }
 
-// outcome is the success of what Next says, or its failure.
+// outcome returns the outcome of the current attempt. An empty failure means success.
 func outcome(w *workflowv1.Workflow, failure string) workflow.Outcome {
-	return workflow.Outcome{Run: workflow.Next(w).Run, Err: failure, Class: maybe}
+	return workflow.Outcome{Run: workflow.Next(w).Run, Err: failure, Class: retryable}
 }
 
 func take(token int64) workflow.Event { return workflow.TakeOver{Owner: "n", Token: token} }
@@ -62,26 +62,26 @@ func TestOneWritePerStep(t *testing.T) {
 	}
 }
 
-func TestApplyLeavesItsInputAlone(t *testing.T) {
+func TestApplyDoesNotModifyInput(t *testing.T) {
 	w := created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a")}})
 	before := proto.Clone(w)
 	out := outcome(apply(t, w, take(1)), "")
 	out.Facts = workflow.Facts{"x": workflow.Text("y")}
 	apply(t, apply(t, w, take(1)), out)
 	if !proto.Equal(w, before) {
-		t.Errorf("it became %v", w)
+		t.Errorf("input changed to %v", w)
 	}
 }
 
-// Each refusal, with what it says.
-func TestRefusals(t *testing.T) {
+// TestRejectedEvents checks the error for each event that the state does not allow.
+func TestRejectedEvents(t *testing.T) {
 	noReturn := step("swap")
 	noReturn.NoReturn = "the record is written"
-	op := workflow.Operation{Name: "run", Then: "there", WayOut: "reverse it", Steps: []workflow.Step{step("a"), noReturn, step("c")}}
+	op := workflow.Operation{Name: "run", NextStage: "there", CancelHint: "reverse it", Steps: []workflow.Step{step("a"), noReturn, step("c")}}
 	running := apply(t, created(t, op), take(5))
 	swapping := apply(t, running, outcome(running, ""))
 	swapped := apply(t, swapping, outcome(swapping, ""))
-	rests := apply(t, swapped, outcome(swapped, ""))
+	idle := apply(t, swapped, outcome(swapped, ""))
 	tests := []struct {
 		name string
 		w    *workflowv1.Workflow
@@ -89,19 +89,19 @@ func TestRefusals(t *testing.T) {
 		want string
 	}{
 		{"an older owner", running, take(5), "superseded"},
-		{"begin under way", running, workflow.Begin{Token: 5}, "superseded"},
-		{"another's outcome", running, workflow.Outcome{Run: workflow.Run{Token: 4, Operation: 1, Attempt: 1}}, "superseded"},
+		{"begin while a step is running", running, workflow.Begin{Token: 5}, "superseded"},
+		{"outcome from another owner", running, workflow.Outcome{Run: workflow.Run{Token: 4, Operation: 1, Attempt: 1}}, "superseded"},
 		{"another step's outcome", running, workflow.Outcome{Run: workflow.Run{Token: 5, Operation: 1, Step: 1, Attempt: 1}}, "superseded"},
-		{"another's facts", running, workflow.Checkpoint{Run: workflow.Run{Token: 4, Operation: 1}}, "superseded"},
-		{"late facts", rests, workflow.Checkpoint{Run: workflow.Run{Token: 5, Operation: 1}}, "superseded"},
-		{"take over what rests", rests, take(6), "superseded"},
-		{"cancel during the swap", swapping, workflow.Cancel{}, `PLR2003: workflow shop.w cannot be cancelled any more: step "swap" cannot be taken back: the record is written; the way out: reverse it`},
+		{"checkpoint from another owner", running, workflow.Checkpoint{Run: workflow.Run{Token: 4, Operation: 1}}, "superseded"},
+		{"late facts", idle, workflow.Checkpoint{Run: workflow.Run{Token: 5, Operation: 1}}, "superseded"},
+		{"take over while idle", idle, take(6), "superseded"},
+		{"cancel during the swap", swapping, workflow.Cancel{}, `PLR2003: workflow shop.w can no longer be canceled: step "swap" cannot be rolled back: the record is written; next step: reverse it`},
 		{"cancel after it", swapped, workflow.Cancel{}, "PLR2003"},
-		{"cancel of what rests", rests, workflow.Cancel{}, "PLR2002"},
-		{"pause of what rests", rests, workflow.Pause{}, "PLR2002: workflow shop.w is resting: there is nothing to pause"},
-		{"resume of what rests", rests, workflow.Resume{}, "PLR2002"},
-		{"start under way", running, workflow.Start{Operation: op}, "PLR2002"},
-		{"start of nothing", rests, workflow.Start{Operation: workflow.Operation{Name: "x"}}, "PLR2001"},
+		{"cancel while idle", idle, workflow.Cancel{}, "PLR2002"},
+		{"pause while idle", idle, workflow.Pause{}, "PLR2002: workflow shop.w is idle: there is nothing to pause"},
+		{"resume while idle", idle, workflow.Resume{}, "PLR2002"},
+		{"start while running", running, workflow.Start{Operation: op}, "PLR2002"},
+		{"start without steps", idle, workflow.Start{Operation: workflow.Operation{Name: "x"}}, "PLR2001"},
 		{"huge facts", running, workflow.Outcome{Run: workflow.Next(running).Run, Facts: workflow.Facts{"x": workflow.Data(make([]byte, workflow.MaxFactBytes))}}, "PLR2001"},
 	}
 	for _, tt := range tests {
@@ -110,26 +110,26 @@ func TestRefusals(t *testing.T) {
 			t.Errorf("%s: %v, want %s", tt.name, err, tt.want)
 		}
 	}
-	op.Then = ""
-	over := apply(t, rests, workflow.Start{Operation: workflow.Operation{Name: "end", Steps: []workflow.Step{step("a")}}}, take(6))
-	over = apply(t, over, outcome(over, ""))
+	op.NextStage = ""
+	finished := apply(t, idle, workflow.Start{Operation: workflow.Operation{Name: "end", Steps: []workflow.Step{step("a")}}}, take(6))
+	finished = apply(t, finished, outcome(finished, ""))
 	for _, ev := range []workflow.Event{take(7), workflow.Pause{}, workflow.Resume{}, workflow.Cancel{}, workflow.Start{Operation: op}} {
-		if _, err := workflow.Apply(over, ev, epoch); !errors.Is(err, workflow.ErrSuperseded) {
+		if _, err := workflow.Apply(finished, ev, epoch); !errors.Is(err, workflow.ErrSuperseded) {
 			t.Errorf("%T after the end: %v", ev, err)
 		}
 	}
 }
 
-// An operation that cancels only goes forward: what cannot be done waits for a person, and a second cancel changes its arguments.
+// A cancel operation never rolls back. A permanent failure waits for an operator, and a second cancel replaces the arguments.
 func TestCancelOperation(t *testing.T) {
-	w := created(t, workflow.Operation{Name: "create", Then: "created", Steps: []workflow.Step{step("a")}})
+	w := created(t, workflow.Operation{Name: "create", NextStage: "created", Steps: []workflow.Step{step("a")}})
 	w = apply(t, w, take(1))
 	w = apply(t, w, outcome(w, ""), workflow.Start{Operation: workflow.Operation{Name: "cancel", Cancels: true, Steps: []workflow.Step{step("stop"), step("drop")}}}, take(2))
-	hopeless := outcome(w, "the target is gone")
-	hopeless.Class = never
-	w = apply(t, w, hopeless)
+	failure := outcome(w, "the target is gone")
+	failure.Class = permanent
+	w = apply(t, w, failure)
 	if w.GetState() != workflowv1.State_STATE_WAITING || !strings.Contains(w.GetWaitingFor(), "the target is gone") || strings.Contains(w.GetWaitingFor(), "cancel") {
-		t.Fatalf("%s: %s", workflow.StateWord(w.GetState()), w.GetWaitingFor())
+		t.Fatalf("%s: %s", workflow.StateName(w.GetState()), w.GetWaitingFor())
 	}
 	force, err := anypb.New(structpb.NewStringValue("force"))
 	if err != nil {
@@ -142,32 +142,32 @@ func TestCancelOperation(t *testing.T) {
 	w = apply(t, w, outcome(w, ""))
 	w = apply(t, w, outcome(w, ""))
 	if w.GetState() != workflowv1.State_STATE_CANCELLED {
-		t.Errorf("it ended %s", workflow.StateWord(w.GetState()))
+		t.Errorf("final state is %s", workflow.StateName(w.GetState()))
 	}
 }
 
-// While something is held up a pause waits, and a failure is tried again soon.
-func TestUrgent(t *testing.T) {
+// During urgent steps, a pause is deferred and failures are retried quickly.
+func TestUrgentSteps(t *testing.T) {
 	urgent := func(name string) workflow.Step {
 		s := step(name)
 		s.Urgent, s.Tries = true, 99
 		return s
 	}
-	w := created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), urgent("fence"), urgent("swap"), step("tidy")}})
+	w := created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), urgent("fence"), urgent("swap"), step("cleanup")}})
 	w = apply(t, w, take(1))
 	if got := apply(t, w, workflow.Pause{}); got.GetState() != workflowv1.State_STATE_PAUSED {
-		t.Errorf("before the fence it is %s", workflow.StateWord(got.GetState()))
+		t.Errorf("before the fence it is %s", workflow.StateName(got.GetState()))
 	}
 	w = apply(t, w, outcome(w, ""), workflow.Pause{})
 	for _, at := range []string{"fence", "swap"} {
 		if w.GetState() != workflowv1.State_STATE_RUNNING {
-			t.Errorf("at %s it is %s", at, workflow.StateWord(w.GetState()))
+			t.Errorf("at %s it is %s", at, workflow.StateName(w.GetState()))
 		}
 		for range 8 {
 			w = apply(t, w, outcome(w, "not yet"))
 			next := workflow.Next(w)
 			if pause := next.At.Sub(epoch); pause <= 0 || pause > time.Second {
-				t.Errorf("at %s the pause is %s", at, pause)
+				t.Errorf("retry delay at %s is %s", at, pause)
 			}
 			var err error
 			if w, err = workflow.Apply(w, workflow.Begin{Token: 1}, next.At); err != nil {
@@ -177,14 +177,14 @@ func TestUrgent(t *testing.T) {
 		w = apply(t, w, outcome(w, ""))
 	}
 	if w.GetState() != workflowv1.State_STATE_PAUSED {
-		t.Errorf("behind it is %s", workflow.StateWord(w.GetState()))
+		t.Errorf("state after the urgent steps is %s", workflow.StateName(w.GetState()))
 	}
 }
 
 // A record at every limit at once still fits into the topology.
 func TestLargestRecordFits(t *testing.T) {
 	long := strings.Repeat("é", 4000)
-	op := workflow.Operation{Name: strings.Repeat("o", 64), Then: strings.Repeat("t", 64), WayOut: long, By: long, GiveUpAt: epoch.Add(time.Hour)}
+	op := workflow.Operation{Name: strings.Repeat("o", 64), NextStage: strings.Repeat("t", 64), CancelHint: long, By: long, Deadline: epoch.Add(time.Hour)}
 	for i := range workflow.MaxSteps {
 		op.Steps = append(op.Steps, workflow.Step{Name: fmt.Sprintf("%064d", i), Changes: long, NoReturn: long, Tries: 9})
 	}
@@ -219,7 +219,7 @@ func TestLargestRecordFits(t *testing.T) {
 		for range 2 { // each fails once
 			out := workflow.Outcome{Run: workflow.Next(w).Run, Parts: parts, Took: time.Hour}
 			if out.Run.Attempt == 1 {
-				out.Err, out.Class = long, maybe
+				out.Err, out.Class = long, retryable
 			}
 			w = apply(t, w, out)
 			if at := workflow.Next(w).At; !at.IsZero() {
@@ -233,7 +233,7 @@ func TestLargestRecordFits(t *testing.T) {
 		}
 	}
 	if w.GetState() != workflowv1.State_STATE_RESTING {
-		t.Fatalf("it is %s", workflow.StateWord(w.GetState()))
+		t.Fatalf("it is %s", workflow.StateName(w.GetState()))
 	}
 	size := proto.Size(w)
 	t.Logf("%d bytes", size)
@@ -247,8 +247,8 @@ func TestLargestRecordFits(t *testing.T) {
 	}
 }
 
-// What is kept of many targets are the ones that failed; where there is room for all they stay in order.
-func TestParts(t *testing.T) {
+// If there are too many per-target results, failures are kept first. Otherwise all are kept in order.
+func TestPartsAreTruncated(t *testing.T) {
 	part := func(i int, failed bool) *workflowv1.Part {
 		p := &workflowv1.Part{Target: proto.String(fmt.Sprint("t", i))}
 		if failed {
@@ -279,7 +279,7 @@ func TestParts(t *testing.T) {
 	}
 }
 
-// Long facts go when the workflow is over, and their names stay.
+// A finished workflow drops large facts but keeps their names.
 func TestLongFactsAreDroppedAtTheEnd(t *testing.T) {
 	w := apply(t, created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a")}}), take(1))
 	out := outcome(w, "")
@@ -327,15 +327,15 @@ func TestFacts(t *testing.T) {
 	v := workflow.Texts(list)
 	list[0] = "changed"
 	if got, _ := (workflow.Facts{"x": v}).Texts("x"); !reflect.DeepEqual(got, []string{"a"}) {
-		t.Errorf("the list is the caller's: %v", got)
+		t.Errorf("Texts did not copy the list: %v", got)
 	}
 }
 
 func TestOnlyTheLastOperationsAreKept(t *testing.T) {
-	w := created(t, workflow.Operation{Name: "op0", Then: "s", Steps: []workflow.Step{step("a")}})
+	w := created(t, workflow.Operation{Name: "op0", NextStage: "s", Steps: []workflow.Step{step("a")}})
 	for i := range 20 {
 		w = apply(t, w, take(int64(i+1)))
-		w = apply(t, w, outcome(w, ""), workflow.Start{Operation: workflow.Operation{Name: fmt.Sprint("op", i+1), Then: "s", Steps: []workflow.Step{step("a")}}})
+		w = apply(t, w, outcome(w, ""), workflow.Start{Operation: workflow.Operation{Name: fmt.Sprint("op", i+1), NextStage: "s", Steps: []workflow.Step{step("a")}}})
 	}
 	h := w.GetHistory()
 	if len(h) != 16 || h[15].GetName() != "op19" || h[0].GetName() != "op4" || w.GetOperation().GetNumber() != 21 {
@@ -343,7 +343,7 @@ func TestOnlyTheLastOperationsAreKept(t *testing.T) {
 	}
 }
 
-// A record of a later release keeps the fields that this one does not know.
+// Fields written by a later release are preserved.
 func TestUnknownFieldsSurvive(t *testing.T) {
 	w := created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), step("b")}})
 	w.ProtoReflect().SetUnknown([]byte{0xba, 0x3e, 0x01, 'x'}) // field 999, "x"
@@ -355,8 +355,8 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	}
 }
 
-// However much was seen, a recovery can be recorded: what is left out is counted.
-func TestEvidenceIsCutToSize(t *testing.T) {
+// A recovery can be recorded with evidence of any size. Omitted entries are counted.
+func TestEvidenceIsTruncated(t *testing.T) {
 	long := strings.Repeat("x", 1000) + "\xff"
 	e := &workflowv1.Evidence{Problem: proto.String("dead_primary"), Decision: proto.String("replace it")}
 	for range 400 {
@@ -370,7 +370,7 @@ func TestEvidenceIsCutToSize(t *testing.T) {
 	}
 	got := w.GetEvidence()
 	kept := len(got.GetObservations()) + len(got.GetUnknown()) - 1 + len(got.GetAlternatives())
-	if last := got.GetUnknown()[len(got.GetUnknown())-1]; last != fmt.Sprintf("%d entries were left out, there was no room for them", 1200-kept) {
+	if last := got.GetUnknown()[len(got.GetUnknown())-1]; last != fmt.Sprintf("%d entries omitted because of the size limit", 1200-kept) {
 		t.Errorf("the last is %q, and %d are kept", last, kept)
 	}
 	if size := proto.Size(got); size > 64<<10 || size < 32<<10 || got.GetProblem() != "dead_primary" || got.GetDecision() != "replace it" {

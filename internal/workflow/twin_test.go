@@ -15,27 +15,27 @@ import (
 )
 
 const (
-	never = workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
-	maybe = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
+	permanent = workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
+	retryable = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
 )
 
-// twin is the machine written naively: which steps may have happened is a stack, and everything else a plain variable.
-type twin struct {
-	steps    []workflow.Step
-	giveUp   time.Time
-	did      []int // steps that may have happened, in order
-	done     int   // how many of them are recorded as done
-	active   bool  // the present step is recorded as begun
-	back     bool
-	state    string
-	pausing  bool
-	wanted   bool // a person wants it cancelled
-	failures int
-	retry    time.Time // zero: not waiting for a next attempt
+// model is a naive reference implementation of the state machine. It keeps the steps that may have taken effect on a stack, and all other state in plain variables.
+type model struct {
+	steps           []workflow.Step
+	deadline        time.Time
+	started         []int // steps that may have happened, in order
+	done            int   // how many of them are recorded as done
+	active          bool  // the current step is recorded as begun
+	back            bool
+	state           string
+	pausing         bool
+	cancelRequested bool // by an operator
+	failures        int
+	retry           time.Time // zero: not waiting for a next attempt
 }
 
-func (w *twin) past() bool {
-	for _, i := range w.did {
+func (w *model) pastNoReturn() bool {
+	for _, i := range w.started {
 		if w.steps[i].NoReturn != "" {
 			return true
 		}
@@ -43,10 +43,10 @@ func (w *twin) past() bool {
 	return false
 }
 
-// at is the present step; -1 at the end.
-func (w *twin) at() int {
+// at returns the current step, or -1 if none is left.
+func (w *model) at() int {
 	if w.back {
-		return len(w.did) - 1
+		return len(w.started) - 1
 	}
 	if w.done == len(w.steps) {
 		return -1
@@ -54,31 +54,31 @@ func (w *twin) at() int {
 	return w.done
 }
 
-func (w *twin) moving() bool { return w.state == "running" || w.state == "undoing" }
+func (w *model) moving() bool { return w.state == "running" || w.state == "undoing" }
 
-func (w *twin) turn() {
+func (w *model) startRollback() {
 	w.back, w.active, w.failures, w.retry = true, false, 0, time.Time{}
 	if w.state != "paused" {
 		w.state = "undoing"
 	}
 }
 
-func (w *twin) tryPause() {
+func (w *model) tryPause() {
 	i := w.at()
 	if !w.pausing || i < 0 {
 		return
 	}
-	happened := len(w.did) > i
+	happened := len(w.started) > i
 	if w.steps[i].Urgent && (happened || i > 0 && w.steps[i-1].Urgent) {
 		return
 	}
 	w.state, w.pausing = "paused", false
 }
 
-// settle drops what needs no undoing and ends the operation.
-func (w *twin) settle() {
-	for w.back && len(w.did) > 0 && w.steps[w.did[len(w.did)-1]].ReadOnly {
-		w.did, w.active = w.did[:len(w.did)-1], false
+// settle skips steps that need no undo and finishes the operation if none is left.
+func (w *model) settle() {
+	for w.back && len(w.started) > 0 && w.steps[w.started[len(w.started)-1]].ReadOnly {
+		w.started, w.active = w.started[:len(w.started)-1], false
 	}
 	if w.at() >= 0 {
 		return
@@ -86,7 +86,7 @@ func (w *twin) settle() {
 	switch {
 	case !w.back:
 		w.state = "done"
-	case w.wanted:
+	case w.cancelRequested:
 		w.state = "cancelled"
 	default:
 		w.state = "failed"
@@ -94,13 +94,13 @@ func (w *twin) settle() {
 	w.pausing = false
 }
 
-// advance follows each event of the owner.
-func (w *twin) advance(now time.Time) {
+// advance runs after each event from the owner.
+func (w *model) advance(now time.Time) {
 	if !w.moving() {
 		return
 	}
-	if !w.back && !w.past() && w.at() >= 0 && !now.Before(w.giveUp) {
-		w.turn()
+	if !w.back && !w.pastNoReturn() && w.at() >= 0 && !now.Before(w.deadline) {
+		w.startRollback()
 	}
 	if w.settle(); w.moving() {
 		w.tryPause()
@@ -110,23 +110,23 @@ func (w *twin) advance(now time.Time) {
 	}
 }
 
-func (w *twin) begin() {
-	if i := w.at(); !w.back && len(w.did) == i {
-		w.did = append(w.did, i)
+func (w *model) begin() {
+	if i := w.at(); !w.back && len(w.started) == i {
+		w.started = append(w.started, i)
 	}
 	w.active, w.retry = true, time.Time{}
 }
 
-func (w *twin) succeed() {
+func (w *model) succeed() {
 	w.active, w.failures = false, 0
 	if w.back {
-		w.did = w.did[:len(w.did)-1]
+		w.started = w.started[:len(w.started)-1]
 	} else {
 		w.done++
 	}
 }
 
-func (w *twin) fail(class workflowv1.ErrorClass, happened fact.Truth, now time.Time) {
+func (w *model) fail(class workflowv1.ErrorClass, happened fact.Truth, now time.Time) {
 	s := w.steps[w.at()]
 	w.failures++
 	if !w.back && s.NoReturn != "" && happened == fact.True {
@@ -134,14 +134,14 @@ func (w *twin) fail(class workflowv1.ErrorClass, happened fact.Truth, now time.T
 		return
 	}
 	if !w.back && s.NoReturn != "" && happened == fact.False {
-		w.did, w.active = w.did[:len(w.did)-1], false
+		w.started, w.active = w.started[:len(w.started)-1], false
 	}
-	stuck := w.back || w.past()
+	stuck := w.back || w.pastNoReturn()
 	if !w.back && s.NoReturn != "" && happened == fact.Unknown {
-		class = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL // nobody knows
+		class = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL // the result is unknown
 	}
 	switch {
-	case class != never && (stuck || w.failures < s.Tries):
+	case class != permanent && (stuck || w.failures < s.Tries):
 		pause := 250 * time.Millisecond
 		for i := 1; i < w.failures; i++ {
 			pause *= 2
@@ -151,14 +151,14 @@ func (w *twin) fail(class workflowv1.ErrorClass, happened fact.Truth, now time.T
 			pause = min(pause, 30*time.Second)
 		}
 		w.retry = now.Add(pause)
-	case stuck || s.Keep:
-		w.state, w.pausing = "waiting for a person", false
+	case stuck || s.WaitOnFailure:
+		w.state, w.pausing = "waiting for an operator", false
 	default:
-		w.turn()
+		w.startRollback()
 	}
 }
 
-func (w *twin) goOn(now time.Time) {
+func (w *model) resume(now time.Time) {
 	w.state, w.pausing = "running", false
 	if w.back {
 		w.state = "undoing"
@@ -168,8 +168,8 @@ func (w *twin) goOn(now time.Time) {
 	}
 }
 
-// view is what must agree.
-func (w *twin) view() string {
+// view returns the state that must match the record.
+func (w *model) view() string {
 	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v", w.state, w.back, w.done, w.at(), w.active && w.retry.IsZero(), !w.retry.IsZero(), w.pausing)
 }
 
@@ -179,7 +179,7 @@ func viewOf(rec *workflowv1.Workflow) string {
 	counting := true
 	for i, s := range op.GetSteps() {
 		st := s.GetState()
-		// Going forward the first step that is not done; going back the last one that is not as it was at first.
+		// The current step is the first that is not done or, during a rollback, the last that is not pending.
 		if !op.GetBack() && at < 0 && st != workflowv1.StepState_STEP_STATE_DONE || op.GetBack() && st != workflowv1.StepState_STEP_STATE_PENDING {
 			at = i
 		}
@@ -192,23 +192,23 @@ func viewOf(rec *workflowv1.Workflow) string {
 		retry = s.GetRetryAt() != nil
 		active = !retry && (s.GetState() == workflowv1.StepState_STEP_STATE_UNDOING || !op.GetBack() && s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN)
 	}
-	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v", workflow.StateWord(rec.GetState()), op.GetBack(), done, at, active, retry, rec.GetPausing())
+	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v", workflow.StateName(rec.GetState()), op.GetBack(), done, at, active, retry, rec.GetPausing())
 }
 
-// world is where the steps' effects are, beside the record that is kept and the twin.
-type world struct {
-	t       *rapid.T
-	rec     *workflowv1.Workflow
-	twin    twin
-	effect  []bool
-	now     time.Time
-	token   int64
-	zombies []workflow.Outcome // reports of owners that were lost
-	learnt  int64              // the last fact that a step has left
-	calm    bool               // no person wants anything any more
+// simulation holds the real record, the model and the simulated effects of the steps.
+type simulation struct {
+	t          *rapid.T
+	rec        *workflowv1.Workflow
+	model      model
+	effect     []bool
+	now        time.Time
+	token      int64
+	zombies    []workflow.Outcome // unreported outcomes of crashed owners
+	lastFact   int64              // the last fact set by a step
+	noRequests bool               // the operator sends no more requests
 }
 
-func (w *world) apply(ev workflow.Event) error {
+func (w *simulation) apply(ev workflow.Event) error {
 	next, err := workflow.Apply(w.rec, ev, w.now)
 	if err == nil {
 		w.rec = next
@@ -216,19 +216,19 @@ func (w *world) apply(ev workflow.Event) error {
 	return err
 }
 
-// compare checks that record and twin say the same, and what must hold at any time.
-func (w *world) compare(after string) {
-	if got, want := viewOf(w.rec), w.twin.view(); w.twin.back {
-		// How much was recorded as done before the turn is of no further meaning.
+// compare checks that the record matches the model and that the invariants hold.
+func (w *simulation) compare(after string) {
+	if got, want := viewOf(w.rec), w.model.view(); w.model.back {
+		// The number of completed steps is irrelevant once a rollback has started.
 		var x int
 		if _, err := fmt.Sscanf(got[index(got, "done="):], "done=%d", &x); err == nil {
-			w.twin.done = x
+			w.model.done = x
 		}
-		if want = w.twin.view(); got != want {
-			w.t.Fatalf("after %s:\nrecord %s\ntwin   %s", after, got, want)
+		if want = w.model.view(); got != want {
+			w.t.Fatalf("after %s:\nrecord %s\nmodel  %s", after, got, want)
 		}
 	} else if got != want {
-		w.t.Fatalf("after %s:\nrecord %s\ntwin   %s", after, got, want)
+		w.t.Fatalf("after %s:\nrecord %s\nmodel  %s", after, got, want)
 	}
 	switch w.rec.GetState() {
 	case workflowv1.State_STATE_DONE:
@@ -239,8 +239,8 @@ func (w *world) compare(after string) {
 		}
 	case workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_FAILED:
 		for i, e := range w.effect {
-			if e && !w.twin.steps[i].ReadOnly {
-				w.t.Fatalf("%s, and step %d was not taken back", workflow.StateWord(w.rec.GetState()), i)
+			if e && !w.model.steps[i].ReadOnly {
+				w.t.Fatalf("%s, but step %d was not rolled back", workflow.StateName(w.rec.GetState()), i)
 			}
 		}
 	}
@@ -255,41 +255,41 @@ func index(s, sub string) int {
 	return 0
 }
 
-// perform lets the step's effect happen, or a part of it, and checks that the record allows it.
-func (w *world) perform(r workflow.Run, completely bool) {
+// perform applies a step's effect, fully or partly, and checks that the record allows it.
+func (w *simulation) perform(r workflow.Run, completely bool) {
 	for i := range w.effect {
-		if !r.Back && i < r.Step && (!w.effect[i] || w.rec.GetOperation().GetSteps()[i].GetState() != workflowv1.StepState_STEP_STATE_DONE) {
+		if !r.Rollback && i < r.Step && (!w.effect[i] || w.rec.GetOperation().GetSteps()[i].GetState() != workflowv1.StepState_STEP_STATE_DONE) {
 			w.t.Fatalf("step %d is performed, and step %d before it is not recorded as done", r.Step, i)
 		}
-		if r.Back && i > r.Step && w.effect[i] && !w.twin.steps[i].ReadOnly {
-			w.t.Fatalf("step %d is taken back, and step %d behind it still stands", r.Step, i)
+		if r.Rollback && i > r.Step && w.effect[i] && !w.model.steps[i].ReadOnly {
+			w.t.Fatalf("step %d is rolled back while later step %d is still in effect", r.Step, i)
 		}
-		if r.Back && w.twin.steps[i].NoReturn != "" && w.effect[i] {
-			w.t.Fatalf("step %d is taken back after the point of no return %d", r.Step, i)
+		if r.Rollback && w.model.steps[i].NoReturn != "" && w.effect[i] {
+			w.t.Fatalf("step %d is rolled back after the point of no return %d", r.Step, i)
 		}
 	}
 	want := workflowv1.StepState_STEP_STATE_BEGUN
-	if r.Back {
+	if r.Rollback {
 		want = workflowv1.StepState_STEP_STATE_UNDOING
 	}
 	if got := w.rec.GetOperation().GetSteps()[r.Step].GetState(); got != want {
 		w.t.Fatalf("step %d is performed in state %s", r.Step, got)
 	}
 	if completely {
-		w.effect[r.Step] = !r.Back
+		w.effect[r.Step] = !r.Rollback
 	}
 }
 
-// owner does the one thing that Next says; succeed says whether the step's code does.
-func (w *world) owner(succeed bool, class workflowv1.ErrorClass, halfway bool) {
+// owner takes the action returned by Next. succeed selects whether the step succeeds.
+func (w *simulation) owner(succeed bool, class workflowv1.ErrorClass, halfway bool) {
 	a := workflow.Next(w.rec)
-	switch a.What {
+	switch a.Type {
 	case workflow.ToTakeOver:
 		w.takeOver()
 	case workflow.ToBegin:
 		if a.At.After(w.now) {
 			if err := w.apply(workflow.Begin{Token: w.token}); !errors.Is(err, workflow.ErrSuperseded) {
-				w.t.Fatalf("begun before its time: %v", err)
+				w.t.Fatalf("begun before the retry was due: %v", err)
 			}
 			w.now = a.At
 		}
@@ -300,40 +300,40 @@ func (w *world) owner(succeed bool, class workflowv1.ErrorClass, halfway bool) {
 		if err := w.apply(workflow.Begin{Token: w.token}); err != nil {
 			w.t.Fatalf("begin: %v", err)
 		}
-		reached := !w.twin.retry.IsZero()
-		if w.twin.advance(w.now); w.twin.moving() && reached && !w.twin.retry.IsZero() {
-			w.twin.begin()
+		reached := !w.model.retry.IsZero()
+		if w.model.advance(w.now); w.model.moving() && reached && !w.model.retry.IsZero() {
+			w.model.begin()
 		}
 		w.compare("begin")
 	case workflow.ToPerform:
 		w.perform(a.Run, succeed || halfway)
-		out := workflow.Outcome{Run: a.Run, Took: time.Second, Happened: w.look(a.Run.Step)}
+		out := workflow.Outcome{Run: a.Run, Took: time.Second, Happened: w.probe(a.Run.Step)}
 		if !succeed {
 			out.Err, out.Class = "it broke", class
 		}
-		// A person may want something else while the step is under way.
-		if !w.calm {
-			if wish := rapid.SampledFrom([]string{"", "", "", "pause", "cancel", "resume"}).Draw(w.t, "meanwhile"); wish != "" {
-				w.person(wish)
+		// An operator request may arrive while the step is running.
+		if !w.noRequests {
+			if command := rapid.SampledFrom([]string{"", "", "", "pause", "cancel", "resume"}).Draw(w.t, "meanwhile"); command != "" {
+				w.request(command)
 			}
 		}
 		w.report(out, succeed)
 	}
 }
 
-// report is an outcome, which counts unless a person has changed the direction or had the step stopped.
-func (w *world) report(out workflow.Outcome, succeed bool) {
-	tw := &w.twin
+// report applies an outcome. It counts unless an operator has started a rollback or interrupted the step.
+func (w *simulation) report(out workflow.Outcome, succeed bool) {
+	tw := &w.model
 	final := workflow.Final(w.rec.GetState())
-	counts := !final && tw.back == out.Run.Back && tw.active && tw.retry.IsZero() && (tw.moving() || tw.state == "paused")
-	turned := !final && tw.back != out.Run.Back
-	w.learnt++
-	out.Facts = workflow.Facts{"learnt": workflow.Number(w.learnt)}
+	counts := !final && tw.back == out.Run.Rollback && tw.active && tw.retry.IsZero() && (tw.moving() || tw.state == "paused")
+	reversed := !final && tw.back != out.Run.Rollback
+	w.lastFact++
+	out.Facts = workflow.Facts{"learnt": workflow.Number(w.lastFact)}
 	err := w.apply(out)
 	fact, _ := workflow.Facts(w.rec.GetFacts()).Number("learnt")
 	switch {
-	case (err == nil) != (counts || turned), (fact == w.learnt) != (counts || turned):
-		w.t.Fatalf("outcome of step %d, which counts %v, after a turn %v: %v; the fact is %d of %d", out.Run.Step, counts, turned, err, fact, w.learnt)
+	case (err == nil) != (counts || reversed), (fact == w.lastFact) != (counts || reversed):
+		w.t.Fatalf("outcome of step %d (counts %v, reversed %v): %v; fact is %d, latest %d", out.Run.Step, counts, reversed, err, fact, w.lastFact)
 	case !counts:
 		w.compare("an outcome that does not count")
 		return
@@ -344,24 +344,24 @@ func (w *world) report(out workflow.Outcome, succeed bool) {
 	}
 	tw.advance(w.now)
 	w.compare(fmt.Sprintf("outcome %v of step %d", succeed, out.Run.Step))
-	if err := w.apply(out); !errors.Is(err, workflow.ErrSuperseded) && w.rec.GetOperation().GetBack() == out.Run.Back {
+	if err := w.apply(out); !errors.Is(err, workflow.ErrSuperseded) && w.rec.GetOperation().GetBack() == out.Run.Rollback {
 		w.t.Fatalf("the same outcome counted twice: %v", err)
 	}
 	w.compare("the same outcome again")
 }
 
-// look is what can be found out about a step: sometimes nothing.
-func (w *world) look(step int) fact.Truth {
+// probe reports whether a step has taken effect, and sometimes returns Unknown.
+func (w *simulation) probe(step int) fact.Truth {
 	if rapid.IntRange(0, 3).Draw(w.t, "blind") == 0 {
 		return fact.Unknown
 	}
 	return fact.Of(w.effect[step])
 }
 
-func (w *world) takeOver() {
+func (w *simulation) takeOver() {
 	before := workflow.Next(w.rec)
 	err := w.apply(workflow.TakeOver{Owner: fmt.Sprint("node", w.token+1), Token: w.token + 1})
-	if before.What == workflow.Nothing {
+	if before.Type == workflow.Nothing {
 		if !errors.Is(err, workflow.ErrSuperseded) {
 			w.t.Fatalf("took over where there was nothing to do: %v", err)
 		}
@@ -371,81 +371,81 @@ func (w *world) takeOver() {
 		w.t.Fatalf("take over: %v", err)
 	}
 	w.token++
-	if w.twin.state == "pending" {
-		w.twin.state = "running"
+	if w.model.state == "pending" {
+		w.model.state = "running"
 	}
-	w.twin.advance(w.now)
+	w.model.advance(w.now)
 	w.compare("take over")
 }
 
-// die loses the owner in the middle of what it does; what it would have reported comes later or never.
-func (w *world) die(completely bool) {
+// crash kills the owner in the middle of a step. Its outcome arrives late or never.
+func (w *simulation) crash(completely bool) {
 	a := workflow.Next(w.rec)
-	if a.What == workflow.ToPerform {
+	if a.Type == workflow.ToPerform {
 		w.perform(a.Run, completely)
 		w.zombies = append(w.zombies, workflow.Outcome{Run: a.Run})
 	}
 	w.takeOver()
 }
 
-// zombie lets a lost owner report.
-func (w *world) zombie(i int) {
+// zombie delivers the late outcome of a crashed owner.
+func (w *simulation) zombie(i int) {
 	if len(w.zombies) == 0 {
 		return
 	}
 	before := proto.Clone(w.rec)
 	if err := w.apply(w.zombies[i%len(w.zombies)]); !errors.Is(err, workflow.ErrSuperseded) || !proto.Equal(before, w.rec) {
-		w.t.Fatalf("a lost owner's report counted: %v", err)
+		w.t.Fatalf("a crashed owner's outcome was accepted: %v", err)
 	}
 }
 
-// person lets somebody pause, resume or cancel.
-func (w *world) person(wish string) {
-	tw := &w.twin
+// request applies an operator's pause, resume or cancel.
+func (w *simulation) request(command string) {
+	tw := &w.model
 	final := workflow.Final(w.rec.GetState())
 	var ev workflow.Event
 	refused := final
-	switch wish {
+	switch command {
 	case "pause":
-		ev, refused = workflow.Pause{}, refused || tw.state == "waiting for a person"
+		ev, refused = workflow.Pause{}, refused || tw.state == "waiting for an operator"
 	case "resume":
 		ev = workflow.Resume{}
 	case "cancel":
-		ev, refused = workflow.Cancel{By: "ann"}, refused || tw.past()
+		ev, refused = workflow.Cancel{By: "ann"}, refused || tw.pastNoReturn()
 	}
 	err := w.apply(ev)
 	if refused != (err != nil) {
-		w.t.Fatalf("%s of a %s workflow: %v", wish, tw.state, err)
+		w.t.Fatalf("%s of a %s workflow: %v", command, tw.state, err)
 	}
 	if err != nil {
 		return
 	}
 	switch {
-	case wish == "pause" && tw.state == "pending":
+	case command == "pause" && tw.state == "pending":
 		tw.state = "paused"
-	case wish == "pause" && tw.moving():
+	case command == "pause" && tw.moving():
 		tw.pausing = true
 		tw.tryPause()
-	case wish == "resume" && (tw.state == "paused" || tw.state == "waiting for a person"):
-		tw.giveUp = w.now.Add(1_000_000 * time.Hour)
-		if tw.goOn(w.now); w.token == 0 {
+	case command == "resume" && (tw.state == "paused" || tw.state == "waiting for an operator"):
+		tw.deadline = w.now.Add(1_000_000 * time.Hour)
+		if tw.resume(w.now); w.token == 0 {
 			tw.state = "pending"
 		}
-	case wish == "resume" && tw.moving():
+	case command == "resume" && tw.moving():
 		if tw.pausing = false; !tw.retry.IsZero() {
 			tw.retry = w.now
 		}
-	case wish == "cancel":
-		tw.wanted = true
-		if tw.state == "paused" || tw.state == "waiting for a person" {
-			tw.goOn(w.now)
+	case command == "cancel":
+		tw.cancelRequested = true
+		if tw.state == "paused" || tw.state == "waiting for an operator" {
+			tw.resume(w.now)
 		}
 		if tw.pausing = false; !tw.back {
-			tw.turn()
+			tw.startRollback()
 			tw.settle()
 		}
 	}
-	w.compare(wish)
+	w.compare(command)
 }
 
 func drawSteps(t *rapid.T) []workflow.Step {
@@ -458,21 +458,20 @@ func drawSteps(t *rapid.T) []workflow.Step {
 		case 1:
 			s.NoReturn = "it is written"
 		case 2:
-			s.Keep = !s.Urgent
+			s.WaitOnFailure = !s.Urgent
 		}
 		steps[i] = s
 	}
 	return steps
 }
 
-// Whoever dies wherever, whatever a person wants in between: the machine does what the twin does, and another owner brings
-// it to an end at which everything has happened or nothing has.
-func TestAgainstTwin(t *testing.T) {
+// Under any sequence of crashes and operator requests, the machine must match the model and end with either all steps in effect or none.
+func TestAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &world{t: t, now: time.Unix(1_700_000_000, 0).UTC()}
-		w.twin = twin{steps: drawSteps(t), state: "pending", giveUp: w.now.Add(time.Duration(rapid.IntRange(1, 120).Draw(t, "seconds")) * time.Second)}
-		w.effect = make([]bool, len(w.twin.steps))
-		rec, err := workflow.New(workflow.Plan{ID: "shop.w", Kind: "bits", Operation: workflow.Operation{Name: "run", Steps: w.twin.steps, GiveUpAt: w.twin.giveUp}}, w.now)
+		w := &simulation{t: t, now: time.Unix(1_700_000_000, 0).UTC()}
+		w.model = model{steps: drawSteps(t), state: "pending", deadline: w.now.Add(time.Duration(rapid.IntRange(1, 120).Draw(t, "seconds")) * time.Second)}
+		w.effect = make([]bool, len(w.model.steps))
+		rec, err := workflow.New(workflow.Plan{ID: "shop.w", Kind: "bits", Operation: workflow.Operation{Name: "run", Steps: w.model.steps, Deadline: w.model.deadline}}, w.now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -481,33 +480,33 @@ func TestAgainstTwin(t *testing.T) {
 		for range rapid.IntRange(0, 40).Draw(t, "events") {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(0, 3000).Draw(t, "ms")) * time.Millisecond)
 			half := rapid.Bool().Draw(t, "half")
-			switch rapid.SampledFrom([]string{"well", "well", "well", "fails", "hopeless", "dies", "zombie", "pause", "resume", "cancel"}).Draw(t, "event") {
-			case "well":
+			switch rapid.SampledFrom([]string{"succeeds", "succeeds", "succeeds", "fails", "permanent", "dies", "zombie", "pause", "resume", "cancel"}).Draw(t, "event") {
+			case "succeeds":
 				w.owner(true, 0, true)
 			case "fails":
-				w.owner(false, maybe, half)
-			case "hopeless":
-				w.owner(false, never, half)
+				w.owner(false, retryable, half)
+			case "permanent":
+				w.owner(false, permanent, half)
 			case "dies":
-				w.die(half)
+				w.crash(half)
 			case "zombie":
 				w.zombie(rapid.IntRange(0, 10).Draw(t, "which"))
 			case "pause":
-				w.person("pause")
+				w.request("pause")
 			case "resume":
-				w.person("resume")
+				w.request("resume")
 			case "cancel":
-				w.person("cancel")
+				w.request("cancel")
 			}
 		}
-		w.calm = true
-		// From here on nothing goes wrong any more. The bound: each step forwards and back, with a write before a retry.
+		w.noRequests = true
+		// No more faults from here on. The bound allows each step to run and be undone, with one write before a retry.
 		for n := 0; !workflow.Final(w.rec.GetState()); n++ {
 			if n > 8*len(w.effect)+10 {
-				t.Fatalf("no end: %s", viewOf(w.rec))
+				t.Fatalf("workflow did not finish: %s", viewOf(w.rec))
 			}
-			if workflow.Next(w.rec).What == workflow.Nothing {
-				w.person("resume")
+			if workflow.Next(w.rec).Type == workflow.Nothing {
+				w.request("resume")
 			}
 			w.owner(true, 0, true)
 		}

@@ -1,9 +1,6 @@
-// Package workflow is the state machine of the step journal. A workflow is an ordered list of steps that is done as a whole or
-// taken back as a whole, whoever dies in between: Apply makes the next record of the present one and an event, Next says what its
-// owner has to do. A step is recorded as begun before it is performed and as done after it, both in one write with its neighbours.
+// Package workflow is the state machine for crash-safe multi-step operations. An operation is an ordered list of steps that is either completed or rolled back as a whole, even if nodes crash. Apply computes the next record from the current record and an event. Next returns the owner's next action. Each step is recorded as begun before it runs and as done afterward; the end of one step and the start of the next share one write.
 //
-// It performs nothing: package run writes the records and calls the steps' code. It keeps no clock; times are passed in. It does
-// not know what a step means, so what it decides holds for any kind of workflow, also for one of a later release.
+// The package is pure. Package run stores the records, runs the steps and supplies the time. The machine does not interpret steps, so its decisions hold for every kind of workflow, including those of later releases.
 package workflow
 
 import (
@@ -19,56 +16,55 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Step says what the machine must know of a step. It is kept in the record, so that a node of another release decides the same.
+// Step declares a step to the state machine. It is stored in the record so that nodes of all releases decide alike.
 type Step struct {
-	// Name is unique in its list and stays the same in later releases: another node finds its place in the list by it.
+	// Name is unique within the operation. It must not change between releases, because a node that takes over matches steps by name.
 	Name string
-	// Changes says in words what the step changes, for people who read the list before or after.
+	// Changes describes the step's effect for operators.
 	Changes string
-	// NoReturn is why the step, and with it all before it, cannot be taken back once it has happened; empty if it can.
+	// NoReturn marks a point of no return. It explains why this step and all earlier ones cannot be rolled back once it has taken effect. It is empty for a reversible step.
 	NoReturn string
-	// ReadOnly steps change nothing, so there is nothing to take back.
+	// ReadOnly steps change nothing and need no rollback.
 	ReadOnly bool
-	// Urgent steps hold something up, such as writes of an application. Between neighbours that are urgent there is no pause.
+	// Urgent steps block something, such as application writes. A workflow never pauses between two urgent steps.
 	Urgent bool
-	// Tries is how many failures turn the operation back, if it has not passed a point of no return; 1 if zero. An error that
-	// never heals does so at once.
+	// Tries is the number of failures after which the operation rolls back, unless it has passed a point of no return. Zero means 1. A permanent error rolls back immediately.
 	Tries int
-	// Keep makes the workflow wait for a person after that many failures, instead of taking back what was done.
-	Keep bool
+	// WaitOnFailure makes the workflow wait for an operator after Tries failures instead of rolling back.
+	WaitOnFailure bool
 }
 
-// Operation is what a workflow does next.
+// Operation declares one operation of a workflow.
 type Operation struct {
 	Name  string
 	Args  *anypb.Any
 	Steps []Step
-	// Then is the stage in which the workflow rests afterwards; empty if that is its end.
-	Then string
-	// Cancels makes the end of this operation that of a cancelled workflow. Such an operation only goes forward.
+	// NextStage is the stage in which the workflow idles after this operation. If it is empty, the workflow ends.
+	NextStage string
+	// Cancels marks an operation that ends the workflow as canceled. Such an operation is never rolled back.
 	Cancels bool
-	// GiveUpAt is when the operation is taken back unless it has passed a point of no return; zero is never.
-	GiveUpAt time.Time
-	// WayOut says what a person can do instead of cancelling after the point of no return.
-	WayOut string
-	// By is the person or program that asked for it.
+	// Deadline is when the operation rolls back unless it has passed a point of no return. Zero means no deadline.
+	Deadline time.Time
+	// CancelHint tells the operator what to do instead of canceling after the point of no return.
+	CancelHint string
+	// By is the operator or component that requested the operation.
 	By string
 }
 
-// Plan is a workflow to be.
+// Plan describes a workflow to create.
 type Plan struct {
 	// ID is KEYSPACE.NAME.
 	ID, Kind, Title string
 	Spec            *anypb.Any
-	// Claims are things that no other workflow may claim until this one is final.
+	// Claims name the resources that this workflow holds exclusively until it is final.
 	Claims []string
 	Facts  Facts
-	// Evidence is why; what there is no room for in it is left out, and that is said there.
+	// Evidence records why the workflow was started. It is truncated, with a note, if it is too large.
 	Evidence  *workflowv1.Evidence
 	Operation Operation
 }
 
-// New makes the record of a workflow that nobody has begun. The plan's messages belong to the record afterwards.
+// New creates the record of a pending workflow. The record takes ownership of the plan's messages.
 func New(p Plan, now time.Time) (*workflowv1.Workflow, error) {
 	w := p.record(now)
 	w.State = workflowv1.State_STATE_PENDING.Enum()
@@ -80,7 +76,7 @@ func New(p Plan, now time.Time) (*workflowv1.Workflow, error) {
 	return w, checkRecord(w)
 }
 
-// Declined makes the final record of something that was considered so many times and not done. The plan's operation is left out.
+// Declined creates a final record for a workflow that was considered the given number of times but not started. It omits the plan's operation.
 func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error) {
 	w := p.record(now)
 	w.State, w.Times = workflowv1.State_STATE_DECLINED.Enum(), &times
@@ -88,16 +84,15 @@ func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error)
 	return w, checkRecord(w)
 }
 
-// DeclinedAgain brings a record of something declined up to date by a later one of the same: it says what the later one says, counts both,
-// and was made when the first was. False if the first is of something else. Neither is changed.
-func DeclinedAgain(first, later *workflowv1.Workflow) (*workflowv1.Workflow, bool) {
+// MergeDeclined merges two declined records of the same workflow without modifying them. The result has the content of later, the creation time of first and the sum of their counts. It returns false if first is not a matching declined record.
+func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, bool) {
 	if first.GetState() != workflowv1.State_STATE_DECLINED || first.GetId() != later.GetId() || first.GetKind() != later.GetKind() {
 		return nil, false
 	}
 	out := proto.CloneOf(later)
 	out.CreatedAt, out.Times = first.CreatedAt, proto.Uint32(first.GetTimes()+later.GetTimes())
 	if out.GetUpdatedAt().AsTime().Before(first.GetUpdatedAt().AsTime()) {
-		out.UpdatedAt = first.UpdatedAt // by a clock that is ahead
+		out.UpdatedAt = first.UpdatedAt // the first writer's clock was ahead
 	}
 	return out, true
 }
@@ -106,7 +101,7 @@ func (p Plan) record(now time.Time) *workflowv1.Workflow {
 	at := timestamppb.New(now)
 	w := &workflowv1.Workflow{
 		Id: &p.ID, Kind: &p.Kind, Title: proto.String(clip(p.Title, maxText)), Spec: p.Spec, Claims: p.Claims,
-		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)), Evidence: evidence(p.Evidence),
+		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)), Evidence: truncateEvidence(p.Evidence),
 	}
 	if len(p.Facts) > 0 {
 		w.Facts = p.Facts
@@ -114,21 +109,21 @@ func (p Plan) record(now time.Time) *workflowv1.Workflow {
 	return w
 }
 
-// record makes the operation's record with the given number.
+// record creates the operation's record with the given number.
 func (o Operation) record(number uint32) (*workflowv1.Operation, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	out := &workflowv1.Operation{
-		Name: &o.Name, Args: o.Args, Number: &number, Then: &o.Then, Cancels: &o.Cancels, Back: proto.Bool(false),
-		WayOut: proto.String(clip(o.WayOut, maxText)), By: proto.String(clip(o.By, maxName)),
+		Name: &o.Name, Args: o.Args, Number: &number, Then: &o.NextStage, Cancels: &o.Cancels, Back: proto.Bool(false),
+		WayOut: proto.String(clip(o.CancelHint, maxText)), By: proto.String(clip(o.By, maxName)),
 	}
-	if !o.GiveUpAt.IsZero() {
-		out.GiveUpAt = timestamppb.New(o.GiveUpAt)
+	if !o.Deadline.IsZero() {
+		out.GiveUpAt = timestamppb.New(o.Deadline)
 	}
 	for _, s := range o.Steps {
 		rec := &workflowv1.Step{
-			Name: &s.Name, Changes: proto.String(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent, Keep: &s.Keep,
+			Name: &s.Name, Changes: proto.String(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent, Keep: &s.WaitOnFailure,
 			Tries: proto.Uint32(uint32(max(s.Tries, 1))), State: workflowv1.StepState_STEP_STATE_PENDING.Enum(),
 		}
 		if s.NoReturn != "" {
@@ -141,40 +136,39 @@ func (o Operation) record(number uint32) (*workflowv1.Operation, error) {
 
 func (o Operation) validate() error {
 	if o.Name == "" || len(o.Name) > maxName {
-		return bad("operation name %q: use 1 to %d bytes", o.Name, maxName)
+		return invalidf("operation name %q must have 1 to %d bytes", o.Name, maxName)
 	}
 	if len(o.Steps) == 0 || len(o.Steps) > MaxSteps {
-		return bad("operation %s has %d steps, not 1 to %d", o.Name, len(o.Steps), MaxSteps)
+		return invalidf("operation %s has %d steps, must have 1 to %d", o.Name, len(o.Steps), MaxSteps)
 	}
-	if o.Cancels && o.Then != "" {
-		return bad("operation %s cancels the workflow, so it cannot rest in %q afterwards", o.Name, o.Then)
+	if o.Cancels && o.NextStage != "" {
+		return invalidf("operation %s cancels the workflow and cannot have the next stage %q", o.Name, o.NextStage)
 	}
-	if len(o.Then) > maxName {
-		return bad("operation %s: stage %q is longer than %d bytes", o.Name, o.Then, maxName)
+	if len(o.NextStage) > maxName {
+		return invalidf("operation %s: stage %q is longer than %d bytes", o.Name, o.NextStage, maxName)
 	}
 	seen := map[string]bool{}
 	for _, s := range o.Steps {
 		switch {
 		case s.Name == "" || len(s.Name) > maxName || !utf8.ValidString(s.Name):
-			return bad("step name %q: use 1 to %d bytes", s.Name, maxName)
+			return invalidf("step name %q must have 1 to %d bytes", s.Name, maxName)
 		case seen[s.Name]:
-			return bad("two steps are named %q", s.Name)
+			return invalidf("two steps are named %q", s.Name)
 		case s.Changes == "":
-			return bad("step %q does not say what it changes", s.Name)
+			return invalidf("step %q has no description of its changes", s.Name)
 		case s.ReadOnly && s.NoReturn != "":
-			return bad("step %q changes nothing and cannot be a point of no return", s.Name)
-		case s.Urgent && s.Keep:
-			return bad("step %q is urgent and must not wait for a person", s.Name)
+			return invalidf("step %q is read-only and cannot be a point of no return", s.Name)
+		case s.Urgent && s.WaitOnFailure:
+			return invalidf("step %q is urgent and must not wait for an operator", s.Name)
 		case s.Tries < 0 || s.Tries > MaxTries:
-			return bad("step %q: %d tries are not 0 to %d", s.Name, s.Tries, MaxTries)
+			return invalidf("step %q has %d tries, must have 0 to %d", s.Name, s.Tries, MaxTries)
 		}
 		seen[s.Name] = true
 	}
 	return nil
 }
 
-// SameSteps says whether a record's operation has exactly these steps in this order. A node whose code knows other steps must not
-// go on with it.
+// SameSteps reports whether a recorded operation has exactly these steps in this order. A node whose code has different steps must not continue the operation.
 func SameSteps(op *workflowv1.Operation, steps []Step) bool {
 	if len(op.GetSteps()) != len(steps) {
 		return false
@@ -187,7 +181,7 @@ func SameSteps(op *workflowv1.Operation, steps []Step) bool {
 	return true
 }
 
-// Final says whether nothing will ever happen to a workflow of this state.
+// Final reports whether s is a terminal state.
 func Final(s workflowv1.State) bool {
 	switch s {
 	case workflowv1.State_STATE_DONE, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_FAILED, workflowv1.State_STATE_DECLINED:
@@ -196,12 +190,11 @@ func Final(s workflowv1.State) bool {
 	return false
 }
 
-// PastReturn names the point of no return that the present operation has passed or may have passed, and why it is one; ok is
-// false if the operation can be taken back.
-func PastReturn(w *workflowv1.Workflow) (step, why string, ok bool) {
+// PastPointOfNoReturn returns the irreversible step that the current operation has or may have performed, and why it is irreversible. ok is false if the operation can still be rolled back.
+func PastPointOfNoReturn(w *workflowv1.Workflow) (step, why string, ok bool) {
 	op := w.GetOperation()
 	if op.GetCancels() {
-		return op.GetName(), "what a cancel has removed is not put back", true
+		return op.GetName(), "objects removed by a cancel cannot be restored", true
 	}
 	for _, s := range op.GetSteps() {
 		if s.NoReturn != nil && s.GetState() != workflowv1.StepState_STEP_STATE_PENDING {
@@ -211,6 +204,6 @@ func PastReturn(w *workflowv1.Workflow) (step, why string, ok bool) {
 	return "", "", false
 }
 
-func bad(format string, args ...any) error {
+func invalidf(format string, args ...any) error {
 	return errcode.New(errcode.WorkflowInvalid, fmt.Sprintf(format, args...))
 }

@@ -16,8 +16,8 @@ const module = "github.com/pelorusdb/pelorus"
 
 // file is one Go file of the project.
 type file struct {
-	path      string // from the root, such as "internal/topo/store.go"
-	pkg       string // its folder, such as "internal/topo"
+	path      string // relative to the root, such as "internal/topo/store.go"
+	pkg       string // its directory, such as "internal/topo"
 	test      bool
 	generated bool
 	ast       *ast.File
@@ -31,7 +31,7 @@ type tree struct {
 	files []file
 }
 
-// load parses the whole project once per test binary's need; some hundred files take a fraction of a second.
+// load parses all Go files of the project. A few hundred files take a fraction of a second.
 func load(t *testing.T) *tree {
 	t.Helper()
 	root, err := filepath.Abs("../..")
@@ -59,7 +59,7 @@ func load(t *testing.T) *tree {
 		t.Fatal(err)
 	}
 	if len(tr.files) < 20 {
-		t.Fatalf("only %d Go files found under %s: the rules would hold for nothing", len(tr.files), root)
+		t.Fatalf("only %d Go files found under %s: the rules would pass vacuously", len(tr.files), root)
 	}
 	return tr
 }
@@ -96,7 +96,7 @@ func (tr *tree) packages() map[string][]file {
 	return out
 }
 
-// imports are the paths that a file imports.
+// imports returns the file's import paths.
 func (f *file) imports() []string {
 	var out []string
 	for _, s := range f.ast.Imports {
@@ -129,7 +129,7 @@ func (f *file) selectors(visit func(pkg, name string, at token.Pos)) {
 	})
 }
 
-// at is where a position is, as "path:line".
+// at formats a position as "path:line".
 func (tr *tree) at(pos token.Pos) string {
 	p := tr.fset.Position(pos)
 	rel, err := filepath.Rel(tr.root, p.Filename)
@@ -141,7 +141,7 @@ func (tr *tree) at(pos token.Pos) string {
 	return p.String()
 }
 
-// under says whether pkg is one of the roots or lies below one.
+// under reports whether pkg is one of the roots or a subpackage of one.
 func under(pkg string, roots ...string) bool {
 	return slices.ContainsFunc(roots, func(r string) bool { return pkg == r || strings.HasPrefix(pkg, r+"/") })
 }

@@ -12,8 +12,7 @@ import (
 	"testing"
 )
 
-// layers lists, lowest first, the packages of each layer below internal/. A package may import its own layer and those
-// below it. A package that is in no layer fails the test: give it its place here.
+// layers lists the packages under internal/ by layer, lowest first. A package may import its own layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
 	{"durable", "errcode", "fact", "filelock", "obs", "standstill", "version"},
 	{"mysql"},
@@ -23,7 +22,7 @@ var layers = [][]string{
 	{"control", "cli", "web", "devcluster"},
 }
 
-// roles never import one another: they meet in api messages and in etcd.
+// roles must not import one another. They communicate through API messages and etcd.
 var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "internal/reshard"}
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
@@ -40,11 +39,10 @@ var impureBelow = []string{"internal/workflow/run", "internal/workflow/workflowt
 
 const maxFileLines, maxFuncLines, maxPackageLines = 800, 100, 2500
 
-// longFuncs may be longer than maxFuncLines: tables in the shape of a switch, where cutting would only scatter the cases.
+// longFuncs lists the functions that may exceed maxFuncLines: table-like switches that splitting would only scatter.
 var longFuncs = map[string]string{}
 
-// largePackages may have more than maxPackageLines, without their tests and what is generated: one subject each, whose parts
-// share unexported types all through. What coordinates other packages has no place here: cut it.
+// largePackages lists the packages that may exceed maxPackageLines, not counting tests and generated code. Each has a single subject and shares unexported types throughout. A package that coordinates others must be split instead.
 var largePackages = map[string]string{
 	"internal/mysql/wire":   "one protocol: each file is one of its messages, for both sides",
 	"internal/sql/parse":    "one grammar: each file is one kind of statement",
@@ -53,7 +51,7 @@ var largePackages = map[string]string{
 	"internal/gateway/exec": "one executor: each file is one operation of plans",
 }
 
-// layerOf says in which layer a package of the project is; 6 is cmd, 7 is tests and examples.
+// layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and examples.
 func layerOf(pkg string) (int, bool) {
 	if under(pkg, "cmd") {
 		return 6, true
@@ -74,7 +72,7 @@ func layerOf(pkg string) (int, bool) {
 	return 0, false
 }
 
-func TestImportsRunDownwards(t *testing.T) {
+func TestImportDirection(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
 		from, ok := layerOf(f.pkg)
@@ -106,7 +104,7 @@ func TestPurePackages(t *testing.T) {
 		"crypto/rand", "io/ioutil", "log", "log/slog", "math/rand", "math/rand/v2", "net", "net/http", "os", "os/exec", "os/signal",
 		"sync/atomic", "syscall", "golang.org/x/sync/errgroup", "golang.org/x/sys/unix",
 	}
-	// Values that are made once or given back are no state that a caller could see.
+	// One-time initialization and object pools are not observable state.
 	allowedSync := []string{"Once", "OnceFunc", "OnceValue", "OnceValues", "Pool"}
 	forbiddenTime := []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local"}
 	tr := load(t)
@@ -136,10 +134,10 @@ func TestPurePackages(t *testing.T) {
 	}
 }
 
-// blankImports may be there; everything else is wired by hand.
+// blankImports lists the allowed blank imports. All other dependencies are wired explicitly.
 var blankImports = map[string]string{
 	"embed":                          "makes //go:embed work for a string or byte slice",
-	"github.com/go-sql-driver/mysql": "the driver knows no other way to be found by database/sql; tests only",
+	"github.com/go-sql-driver/mysql": "registers the driver with database/sql; tests only",
 }
 
 func TestNoHiddenWiring(t *testing.T) {
@@ -157,7 +155,7 @@ func TestNoHiddenWiring(t *testing.T) {
 				t.Errorf("%s: dot import of %s", tr.at(s.Pos()), path)
 			}
 			if path == "github.com/go-sql-driver/mysql" && !f.test && !under(f.pkg, "test", "examples") {
-				t.Errorf("%s: go-sql-driver is the foreign client of the tests; the product speaks through internal/mysql/client", f.path)
+				t.Errorf("%s: go-sql-driver is allowed only in tests and examples; use internal/mysql/client", f.path)
 			}
 		}
 		for _, d := range f.ast.Decls {
@@ -168,22 +166,21 @@ func TestNoHiddenWiring(t *testing.T) {
 	}
 }
 
-// sleepers may call time.Sleep, each for its reason.
-var sleepers = map[string]string{}
+// sleepExceptions maps the files that may call time.Sleep to the reason.
+var sleepExceptions = map[string]string{}
 
 func TestNoSleep(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
 		f.selectors(func(pkg, name string, at token.Pos) {
-			if pkg == "time" && name == "Sleep" && sleepers[f.path] == "" {
+			if pkg == "time" && name == "Sleep" && sleepExceptions[f.path] == "" {
 				t.Errorf("%s: time.Sleep: wait for the condition, for a timer with ctx, or use testing/synctest", tr.at(at))
 			}
 		})
 	}
 }
 
-// TestNoFieldOfAbsentMessage: a message within a message may be absent, because its sender is of another release. Its methods may be called all
-// the same, and reading a field of it ends the program.
+// TestNoFieldOfAbsentMessage forbids reading a field directly from the result of a protobuf getter. A sender of another release may omit a nested message. Methods are safe on a nil message, but a field access panics.
 func TestNoFieldOfAbsentMessage(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
@@ -201,7 +198,7 @@ func TestNoFieldOfAbsentMessage(t *testing.T) {
 					return true
 				}
 				if get, ok := call.Fun.(*ast.SelectorExpr); ok && len(call.Args) == 0 && strings.HasPrefix(get.Sel.Name, "Get") {
-					t.Errorf("%s: %s().%s: look first whether the message is there", tr.at(n.Pos()), get.Sel.Name, n.Sel.Name)
+					t.Errorf("%s: %s().%s: check that the message is not nil first", tr.at(n.Pos()), get.Sel.Name, n.Sel.Name)
 				}
 			}
 			return true
@@ -209,8 +206,8 @@ func TestNoFieldOfAbsentMessage(t *testing.T) {
 	}
 }
 
-// TestUnknownIsLookedAt: who drops the second result of a fact's Get takes an unknown for zero, false or nothing.
-func TestUnknownIsLookedAt(t *testing.T) {
+// TestUnknownFactsAreChecked forbids discarding the second result of a fact's Get, which would treat an unknown value as its zero value.
+func TestUnknownFactsAreChecked(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
 		if f.generated || f.test {
@@ -227,7 +224,7 @@ func TestUnknownIsLookedAt(t *testing.T) {
 				return true
 			}
 			if get, ok := call.Fun.(*ast.SelectorExpr); ok && get.Sel.Name == "Get" {
-				t.Errorf("%s: the value may be unknown: decide by Get's second result, or by fact.Is or fact.Match; OrElse is for what decides nothing", tr.at(as.Pos()))
+				t.Errorf("%s: the value may be unknown: check Get's second result, or use fact.Is or fact.Match; use OrElse only where no decision depends on it", tr.at(as.Pos()))
 			}
 			return true
 		})
@@ -284,7 +281,7 @@ func TestDocumented(t *testing.T) {
 	tr := load(t)
 	for pkg, files := range tr.packages() {
 		if !slices.ContainsFunc(files, func(f file) bool { return f.ast.Doc != nil && len(f.ast.Doc.Text()) > 40 }) {
-			t.Errorf("%s: no package comment: say what it is for, then what it refuses to do", pkg)
+			t.Errorf("%s: no package comment: describe the package's purpose", pkg)
 		}
 		if files[0].ast.Name.Name == "main" {
 			continue
@@ -320,7 +317,7 @@ func undocumented(d ast.Decl, report func(name string, at token.Pos)) {
 	}
 }
 
-// wellKnown methods mean what the standard library says, so that a comment could only repeat it.
+// wellKnown lists methods whose meaning the standard library defines, so they need no comment.
 var wellKnown = map[string]bool{"String": true, "Error": true, "Unwrap": true, "Is": true, "Close": true, "Len": true, "Less": true, "Swap": true,
 	"Write": true, "Read": true, "ServeHTTP": true, "MarshalJSON": true, "UnmarshalJSON": true}
 
@@ -352,7 +349,7 @@ func TestSizes(t *testing.T) {
 			continue
 		}
 		if f.lines > maxFileLines {
-			t.Errorf("%s has %d lines, more than %d: cut it", f.path, f.lines, maxFileLines)
+			t.Errorf("%s has %d lines, more than %d: split it", f.path, f.lines, maxFileLines)
 		}
 		for _, d := range f.ast.Decls {
 			fn, ok := d.(*ast.FuncDecl)
@@ -376,7 +373,7 @@ func TestPackageSizes(t *testing.T) {
 	}
 	for pkg, n := range sizes {
 		if n > maxPackageLines && largePackages[pkg] == "" {
-			t.Errorf("%s has %d lines, more than %d: cut it along its seams", pkg, n, maxPackageLines)
+			t.Errorf("%s has %d lines, more than %d: split it by responsibility", pkg, n, maxPackageLines)
 		}
 	}
 	for pkg := range largePackages {
@@ -386,7 +383,7 @@ func TestPackageSizes(t *testing.T) {
 	}
 }
 
-// ARCHITECTURE.md is where a reader looks for a package, and the gateway has the most of them.
+// TestArchitectureNamesPackages verifies that ARCHITECTURE.md lists every gateway package, since the gateway has the most.
 func TestArchitectureNamesPackages(t *testing.T) {
 	tr := load(t)
 	doc, err := os.ReadFile(filepath.Join(tr.root, "ARCHITECTURE.md"))
@@ -401,16 +398,16 @@ func TestArchitectureNamesPackages(t *testing.T) {
 }
 
 func TestPackageNames(t *testing.T) {
-	refused := []string{"base", "common", "helper", "helpers", "lib", "misc", "shared", "types", "util", "utils"}
+	forbidden := []string{"base", "common", "helper", "helpers", "lib", "misc", "shared", "types", "util", "utils"}
 	tr := load(t)
 	for pkg := range tr.packages() {
-		if slices.Contains(refused, filepath.Base(pkg)) {
-			t.Errorf("%s: a package is named for what it is about", pkg)
+		if slices.Contains(forbidden, filepath.Base(pkg)) {
+			t.Errorf("%s: generic package name: name the package for its subject", pkg)
 		}
 	}
 }
 
-func TestUnfinishedMarks(t *testing.T) {
+func TestNoUnfinishedMarkers(t *testing.T) {
 	marks := regexp.MustCompile(`\b(TO` + `DO|FIX` + `ME|XX` + `X|HA` + `CK)\b`)
 	tr := load(t)
 	for _, f := range tr.files {
@@ -441,7 +438,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 		used := slices.ContainsFunc(direct, func(p string) bool { return p == path || strings.HasPrefix(p, path+"/") })
 		named := strings.Contains(string(doc), "`"+path+"`")
 		if used && !named {
-			t.Errorf("docs/dependencies.md does not say why %s is needed", path)
+			t.Errorf("docs/dependencies.md does not explain why %s is needed", path)
 		}
 		if !used && named {
 			t.Errorf("docs/dependencies.md names %s, which nothing imports", path)
@@ -449,7 +446,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 	}
 }
 
-// directDependencies are the foreign packages that the project's own files import.
+// directDependencies returns the third-party packages that the project's files import.
 func directDependencies(tr *tree) []string {
 	seen := map[string]bool{}
 	for _, f := range tr.files {
@@ -491,7 +488,7 @@ func TestErrorCodesDocumented(t *testing.T) {
 	}
 }
 
-// Processes are ended by their own id: a name may belong to somebody else's.
+// TestNoKillByName requires processes to be killed by PID, because a name may match unrelated processes.
 func TestNoKillByName(t *testing.T) {
 	byName := regexp.MustCompile(`\b(p` + `kill|kill` + `all|skill)\b`)
 	root := load(t).root

@@ -16,14 +16,13 @@ import (
 )
 
 const (
-	bankTime = 9 * time.Second
-	longTime = 3 * time.Minute
-	clients  = 4
+	bankDuration     = 9 * time.Second
+	longBankDuration = 3 * time.Minute
+	clients          = 4
 )
 
-// TestBank moves money between the shards from several gateways while servers are killed and started, connections are ended
-// and coordinators are away, all from one seed. PELORUS_SEED repeats the faults of a run; PELORUS_LONG runs it for longer.
-func TestBank(t *testing.T) {
+// TestTransfersUnderRandomFaults transfers money between shards through several gateways while servers restart, connections are killed and coordinators are unreachable. All faults derive from one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_LONG to run longer.
+func TestTransfersUnderRandomFaults(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
 		var err error
@@ -31,122 +30,122 @@ func TestBank(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			t.Logf("PELORUS_SEED=%d", seed)
-			newBed(t, family).bank(seed)
+			newFixture(t, flavor).runBank(seed)
 		})
 	}
 }
 
-// promise is what a gateway said of a transaction.
-type promise struct {
+// clientResult is the outcome that a gateway reported for a transaction.
+type clientResult struct {
 	id  string
 	err error
 }
 
-func (b *bed) bank(seed uint64) {
-	limit := bankTime
+func (fx *fixture) runBank(seed uint64) {
+	limit := bankDuration
 	if os.Getenv("PELORUS_LONG") != "" {
-		limit = longTime
+		limit = longBankDuration
 	}
-	ctx, cancel := context.WithTimeout(b.t.Context(), limit)
+	ctx, cancel := context.WithTimeout(fx.t.Context(), limit)
 	defer cancel()
 	var wg sync.WaitGroup
-	promises := make([][]promise, clients)
+	results := make([][]clientResult, clients)
 	for i := range clients {
-		g := b.gate()
+		g := fx.newGateway()
 		rng := rand.New(rand.NewPCG(seed, uint64(i)))
-		wg.Go(func() { promises[i] = b.customer(ctx, i, g, rng) })
+		wg.Go(func() { results[i] = fx.runClient(ctx, i, g, rng) })
 	}
-	faults := b.nemesis(ctx, rand.New(rand.NewPCG(seed, 1000)))
+	faults := fx.injectFaults(ctx, rand.New(rand.NewPCG(seed, 1000)))
 	wg.Wait()
-	b.settled()
-	b.balanced()
-	acked, refused, unknown := 0, 0, 0
-	logs := [2]map[string]int{b.nodes[0].logged(), b.nodes[1].logged()}
-	for _, list := range promises {
+	fx.waitResolved()
+	fx.checkBalance()
+	acked, failed, unknown := 0, 0, 0
+	logs := [2]map[string]int{fx.nodes[0].logCounts(), fx.nodes[1].logCounts()}
+	for _, list := range results {
 		for _, p := range list {
-			there := logs[0][p.id]
+			count := logs[0][p.id]
 			switch {
-			case there != logs[1][p.id] || there > 1:
-				b.t.Errorf("%s is %d and %d times on the shards", p.id, there, logs[1][p.id])
-			case p.err == nil && there == 0:
-				b.t.Errorf("%s was acknowledged, and is not there", p.id)
-			case p.err != nil && !errors.Is(p.err, txn.ErrUnknown) && there == 1:
-				b.t.Errorf("%s is there, though the gateway said: %v", p.id, p.err)
+			case count != logs[1][p.id] || count > 1:
+				fx.t.Errorf("%s was applied %d times on one shard and %d times on the other", p.id, count, logs[1][p.id])
+			case p.err == nil && count == 0:
+				fx.t.Errorf("%s was acknowledged but is missing", p.id)
+			case p.err != nil && !errors.Is(p.err, txn.ErrInDoubt) && count == 1:
+				fx.t.Errorf("%s was committed although the gateway returned an error: %v", p.id, p.err)
 			}
 			switch {
 			case p.err == nil:
 				acked++
-			case errors.Is(p.err, txn.ErrUnknown):
+			case errors.Is(p.err, txn.ErrInDoubt):
 				unknown++
 			default:
-				refused++
+				failed++
 			}
 		}
 	}
-	b.t.Logf("%d committed, %d refused, %d unknown to their gateway; faults: %v", acked, refused, unknown, faults)
+	fx.t.Logf("%d committed, %d failed, %d with unknown outcome; faults: %v", acked, failed, unknown, faults)
 	if acked == 0 {
-		b.t.Error("nothing was committed: the test has tested nothing")
+		fx.t.Error("no transaction was committed, so the test is inconclusive")
 	}
 }
 
-// customer transfers until ctx ends. A transaction that is under way then is finished.
-func (b *bed) customer(ctx context.Context, number int, g *gate, rng *rand.Rand) []promise {
-	var out []promise
+// runClient runs transfers until ctx is done. It completes the transaction in progress before returning.
+func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rng *rand.Rand) []clientResult {
+	var out []clientResult
 	for i := 0; ctx.Err() == nil; i++ {
 		tr := transfer{ID: fmt.Sprintf("bank-%d-%d", number, i), From: rng.IntN(accounts), To: rng.IntN(accounts), Amount: 1 + rng.IntN(50), First: rng.IntN(2)}
-		cut, die := "", rng.IntN(40)
-		if die < len(txn.Steps()) {
-			cut = txn.Steps()[die]
+		disconnectStep, roll := "", rng.IntN(40)
+		if roll < len(txn.Steps()) {
+			disconnectStep = txn.Steps()[roll]
 		}
-		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), recovery)
-		err := g.run(bounded, tr, txn.Hooks{At: func(step string) {
-			if step == cut {
-				g.cutOff() // what a dying gateway does to its connections; the transaction in memory goes on and gets errors
+		txnCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recoveryTimeout)
+		err := g.run(txnCtx, tr, txn.Hooks{At: func(step string) {
+			if step == disconnectStep {
+				g.disconnect() // simulates a gateway crash; the commit continues and gets errors
 			}
 		}})
 		cancel()
-		out = append(out, promise{tr.ID, err})
+		out = append(out, clientResult{tr.ID, err})
 		if err != nil {
-			wait(ctx, 20*time.Millisecond)
+			sleep(ctx, 20*time.Millisecond)
 		}
 	}
 	return out
 }
 
-// nemesis does harm until ctx ends, heals everything, and says what it did.
-func (b *bed) nemesis(ctx context.Context, rng *rand.Rand) map[string]int {
-	done := map[string]int{}
-	for wait(ctx, time.Duration(200+rng.IntN(1500))*time.Millisecond) {
-		n := b.nodes[rng.IntN(2)]
+// injectFaults injects random faults until ctx is done and reverts each one. It returns the number of faults of each kind.
+func (fx *fixture) injectFaults(ctx context.Context, rng *rand.Rand) map[string]int {
+	counts := map[string]int{}
+	for sleep(ctx, time.Duration(200+rng.IntN(1500))*time.Millisecond) {
+		n := fx.nodes[rng.IntN(2)]
 		switch k := rng.IntN(10); {
 		case k < 4:
-			done["server killed"]++
+			counts["server killed"]++
 			n.kill()
-			wait(ctx, time.Duration(rng.IntN(500))*time.Millisecond)
+			sleep(ctx, time.Duration(rng.IntN(500))*time.Millisecond)
 			n.restart()
 		case k < 5:
-			done["both servers killed"]++
-			b.each(3, (*node).kill)
-			b.each(3, (*node).restart)
+			counts["both servers killed"]++
+			fx.forEachNode(3, (*node).kill)
+			fx.forEachNode(3, (*node).restart)
 		case k < 8:
-			done["connections ended"]++
-			_ = n.killSessions() // the server may be away
+			counts["connections killed"]++
+			_ = n.killSessions() // the server may be down
 		default:
-			done["shard out of reach"]++
-			b.hide(n.name, true)
-			wait(ctx, time.Duration(rng.IntN(1500))*time.Millisecond)
-			b.hide(n.name, false)
+			counts["shard unreachable"]++
+			fx.setUnreachable(n.name, true)
+			sleep(ctx, time.Duration(rng.IntN(1500))*time.Millisecond)
+			fx.setUnreachable(n.name, false)
 		}
 	}
-	return done
+	return counts
 }
 
-// wait waits and says whether ctx still lives.
-func wait(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

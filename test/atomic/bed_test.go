@@ -21,49 +21,49 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// recovery is how long the system has for all or nothing after the last fault.
-const recovery = 30 * time.Second
+// recoveryTimeout is the time allowed after the last fault for every transaction to commit or roll back on all shards.
+const recoveryTimeout = 30 * time.Second
 
-// app is the account of gateways, with the rights that agents give it.
+// app is the MySQL account used by gateways. It gets the privileges that an agent would grant.
 var app = credentials.Login{User: "pelorus_app", Password: "p'w"}
 
-// accounts is how many each shard has, with 1000 each.
+// accounts is the number of bank accounts per shard. Each starts with a balance of 1000.
 const accounts = 10
 
-// node is a shard of one server, with a resolver beside it as its agent has it.
+// node is a single-server shard with the transaction resolver that its agent would run.
 type node struct {
-	t        *testing.T
-	name     string
-	srv      *servers.Server
-	fl       *flavor.Flavor
-	db       *dba.DB
-	resolver *resolve.Resolver
-	metrics  *prometheus.Registry
-	cut      context.CancelFunc
-	done     chan struct{}
+	t            *testing.T
+	name         string
+	srv          *servers.Server
+	fl           *flavor.Flavor
+	db           *dba.DB
+	resolver     *resolve.Resolver
+	metrics      *prometheus.Registry
+	stopResolver context.CancelFunc
+	done         chan struct{}
 }
 
-// bed is two shards, bank/-80 and bank/80-.
-type bed struct {
-	t     *testing.T
-	nodes [2]*node
-	mu    sync.Mutex
-	away  map[string]bool
-	// dark is the address of the shards whose names begin so.
-	dark string
+// fixture consists of two shards, bank/-80 and bank/80-.
+type fixture struct {
+	t           *testing.T
+	nodes       [2]*node
+	mu          sync.Mutex
+	unreachable map[string]bool
+	// unresponsiveAddr is the address of all shards whose names start with unresponsivePrefix.
+	unresponsiveAddr string
 }
 
-// Primary implements resolve.Shards.
-func (b *bed) Primary(_ context.Context, shard string) (string, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.away[shard] {
-		return "", errors.New("the topology does not say")
+// Primary implements txresolver.Shards.
+func (fx *fixture) Primary(_ context.Context, shard string) (string, error) {
+	fx.mu.Lock()
+	defer fx.mu.Unlock()
+	if fx.unreachable[shard] {
+		return "", errors.New("topology is unavailable")
 	}
-	if strings.HasPrefix(shard, dark) {
-		return b.dark, nil
+	if strings.HasPrefix(shard, unresponsivePrefix) {
+		return fx.unresponsiveAddr, nil
 	}
-	for _, n := range b.nodes {
+	for _, n := range fx.nodes {
 		if n.name == shard {
 			return n.srv.Addr, nil
 		}
@@ -71,25 +71,25 @@ func (b *bed) Primary(_ context.Context, shard string) (string, error) {
 	return "", resolve.ErrNoShard
 }
 
-// hide makes a shard unreachable for resolvers, or reachable again.
-func (b *bed) hide(shard string, away bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.away[shard] = away
+// setUnreachable sets whether a shard is unreachable for resolvers.
+func (fx *fixture) setUnreachable(shard string, unreachable bool) {
+	fx.mu.Lock()
+	defer fx.mu.Unlock()
+	fx.unreachable[shard] = unreachable
 }
 
-func quick() resolve.Times {
-	t := resolve.DefaultTimes()
+func shortTimeouts() resolve.Timings {
+	t := resolve.DefaultTimings()
 	t.Collect, t.KeepCommit, t.KeepAbort = 200*time.Millisecond, time.Second, time.Second
-	t.Grace, t.GiveUp = 500*time.Millisecond, 2*time.Second
+	t.Grace, t.KillAfter = 500*time.Millisecond, 2*time.Second
 	return t
 }
 
-func newBed(t *testing.T, family string) *bed {
+func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	b := &bed{t: t, away: map[string]bool{}}
+	fx := &fixture{t: t, unreachable: map[string]bool{}}
 	for i, name := range []string{"bank/-80", "bank/80-"} {
-		srv := servers.StartWith(t, family, servers.Options{Safe: true, ServerID: uint32(i + 1), Extra: []string{"innodb_lock_wait_timeout = 2"}})
+		srv := servers.StartWith(t, flavorKind, servers.Options{Durable: true, ServerID: uint32(i + 1), Extra: []string{"innodb_lock_wait_timeout = 2"}})
 		n := &node{t: t, name: name, srv: srv, db: dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})}
 		t.Cleanup(n.db.Close)
 		var err error
@@ -97,17 +97,17 @@ func newBed(t *testing.T, family string) *bed {
 			t.Fatal(err)
 		}
 		n.setUp()
-		b.nodes[i] = n
+		fx.nodes[i] = n
 	}
-	for _, n := range b.nodes {
-		n.attend(b)
+	for _, n := range fx.nodes {
+		n.startResolver(fx)
 	}
-	return b
+	return fx
 }
 
 func (n *node) setUp() {
 	n.t.Helper()
-	statements := sidecar.Plan(sidecar.Tables(), sidecar.Existing{}, sidecar.Version)
+	statements := sidecar.PlanSidecar(sidecar.SidecarTables(), sidecar.SidecarSchema{}, sidecar.SidecarVersion)
 	account := flavor.Account{User: app.User, Password: app.Password, Role: flavor.RoleApp}
 	statements = append(statements, n.fl.CreateAccount(account)...)
 	statements = append(statements, n.fl.Grants(account, "bank")...)
@@ -119,27 +119,27 @@ func (n *node) setUp() {
 	n.exec(statements...)
 }
 
-// attend starts the resolver of an open server.
-func (n *node) attend(b *bed) {
+// startResolver creates and starts the resolver of a writable server.
+func (n *node) startResolver(fx *fixture) {
 	log := slog.New(slog.NewTextHandler(logWriter{n.t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", n.name)
 	n.metrics = prometheus.NewRegistry()
 	n.resolver = resolve.New(resolve.Config{
-		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: b, Log: log, Times: quick(), Registerer: n.metrics,
+		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: fx, Log: log, Timings: shortTimeouts(), Registerer: n.metrics,
 	})
 	n.resolver.Start()
-	n.lookAfter()
+	n.runResolver()
 	n.t.Cleanup(func() {
-		n.cut()
+		n.stopResolver()
 		<-n.done
 		n.resolver.Close()
 	})
 }
 
-// lookAfter lets the resolver look for what is unfinished, until cut is called and done is closed.
-func (n *node) lookAfter() {
+// runResolver scans for unresolved transactions in the background until n.stopResolver is called. It then closes n.done.
+func (n *node) runResolver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
-	n.cut, n.done = cancel, done
+	n.stopResolver, n.done = cancel, done
 	go func() { defer close(done); n.resolver.Run(ctx) }()
 }
 
@@ -152,15 +152,15 @@ func (w logWriter) Write(p []byte) (int, error) {
 
 func (n *node) exec(statements ...string) {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), recovery)
+	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
 	defer cancel()
 	if err := n.db.Exec(ctx, statements...); err != nil {
 		n.t.Fatalf("%s: %v", n.name, err)
 	}
 }
 
-// get returns the first value of a query; "" and an error when the server is away.
-func (n *node) get(sql string) (string, error) {
+// queryValue returns the first value of a query result. It returns "" and an error if the server is down.
+func (n *node) queryValue(sql string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	r, err := n.db.Query(ctx, sql)
@@ -170,9 +170,9 @@ func (n *node) get(sql string) (string, error) {
 	return r.Text(0, 0), nil
 }
 
-// killSessions ends all sessions of gateways, some of which may be gone before it is their turn.
+// killSessions kills all gateway sessions, ignoring those that have already ended.
 func (n *node) killSessions() error {
-	ids, err := n.get("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" + app.User + "'")
+	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" + app.User + "'")
 	if err != nil {
 		return err
 	}
@@ -180,16 +180,16 @@ func (n *node) killSessions() error {
 	defer cancel()
 	for _, id := range strings.FieldsFunc(ids, func(r rune) bool { return r == ',' }) {
 		if err := n.db.Exec(ctx, "KILL "+id); err != nil && dba.Errno(err) == 0 {
-			return nil // the server is away, and the sessions with it
+			return nil // the server is down, so its sessions are gone
 		}
 	}
 	return nil
 }
 
-// logged counts the log rows of each transaction.
-func (n *node) logged() map[string]int {
+// logCounts returns the number of rows in bank.log for each transaction.
+func (n *node) logCounts() map[string]int {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), recovery)
+	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
 	defer cancel()
 	out := map[string]int{}
 	err := n.db.Session(ctx, func(c *dba.Conn) error {
@@ -208,55 +208,54 @@ func (n *node) logged() map[string]int {
 	return out
 }
 
-// kill is kill -9.
+// kill sends SIGKILL to the server.
 func (n *node) kill() {
 	if err := n.srv.Kill(); err != nil {
 		n.t.Errorf("kill %s: %v", n.name, err)
 	}
 }
 
-// startAttempts is how often a server is started that ends while it starts.
-const startAttempts = 3
+// maxStartAttempts limits the attempts to start a server that exits during startup.
+const maxStartAttempts = 3
 
-// restart does what an agent does when its primary is down: the server is started closed, and opened once unfinished
-// transactions have their locks.
+// restart restarts a primary as its agent would. The server starts fenced and becomes writable once unresolved transactions have reacquired their locks.
 func (n *node) restart() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
-	// A MariaDB that was killed under load was once seen to crash while it recovered; an agent starts it again.
+	// MariaDB was once seen to crash during crash recovery after being killed under load. An agent would retry the start.
 	for attempt := 1; ; attempt++ {
 		_, err := n.srv.Start(ctx, mysqld.StartOptions{Role: mysqld.RolePrimary})
 		if err == nil {
 			break
 		}
-		if attempt == startAttempts {
+		if attempt == maxStartAttempts {
 			n.t.Errorf("start %s: %v", n.name, err)
 			return
 		}
-		n.t.Logf("start %s again: %v", n.name, err)
+		n.t.Logf("retrying start of %s: %v", n.name, err)
 	}
-	n.db.Forget()
+	n.db.Reset()
 	if err := n.resolver.BeforeOpen(ctx, n.db); err != nil {
-		n.t.Errorf("take over on %s: %v", n.name, err)
+		n.t.Errorf("recover transactions on %s: %v", n.name, err)
 	}
-	if err := n.db.Exec(ctx, n.fl.Open()...); err != nil {
-		n.t.Errorf("open %s: %v", n.name, err)
+	if err := n.db.Exec(ctx, n.fl.Unfence()...); err != nil {
+		n.t.Errorf("enable writes on %s: %v", n.name, err)
 	}
 	n.resolver.Start()
 }
 
-// startOpen starts a server without the care of restart.
-func (n *node) startOpen(ctx context.Context) {
+// startWritable starts a server with writes enabled. Unlike restart, it does not restore locks first.
+func (n *node) startWritable(ctx context.Context) {
 	n.t.Helper()
 	if _, err := n.srv.Start(ctx, mysqld.StartOptions{Role: mysqld.RolePrimary, Open: true}); err != nil {
 		n.t.Fatalf("start %s: %v", n.name, err)
 	}
-	n.db.Forget()
+	n.db.Reset()
 }
 
-// until waits for a condition that the servers must fulfil by themselves.
-func (b *bed) until(what string, limit time.Duration, cond func() bool) {
-	b.t.Helper()
+// waitFor polls until cond holds and fails the test after limit.
+func (fx *fixture) waitFor(what string, limit time.Duration, cond func() bool) {
+	fx.t.Helper()
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -264,22 +263,22 @@ func (b *bed) until(what string, limit time.Duration, cond func() bool) {
 	for !cond() {
 		select {
 		case <-deadline.C:
-			b.t.Fatalf("not within %v: %s\n%s", limit, what, b.describe())
+			fx.t.Fatalf("condition not met within %v: %s\n%s", limit, what, fx.describe())
 		case <-tick.C:
 		}
 	}
 }
 
-func (b *bed) describe() string {
+func (fx *fixture) describe() string {
 	var out strings.Builder
-	for _, n := range b.nodes {
+	for _, n := range fx.nodes {
 		for _, q := range []string{
 			"SELECT GROUP_CONCAT(txn_id, ' ', conn_id, ' ', created_at) FROM _pelorus.redo",
 			"SELECT GROUP_CONCAT(txn_id, ' ', state, ' ', created_at) FROM _pelorus.decision",
 			"SELECT GROUP_CONCAT(trx_mysql_thread_id, ' ', trx_started) FROM information_schema.innodb_trx",
 			"SELECT GROUP_CONCAT(txn) FROM bank.log",
 		} {
-			v, err := n.get(q)
+			v, err := n.queryValue(q)
 			fmt.Fprintf(&out, "%s: %s: %s %v\n", n.name, q, v, err)
 		}
 		fmt.Fprintf(&out, "%s: %+v\n", n.name, n.resolver.State())
@@ -287,33 +286,33 @@ func (b *bed) describe() string {
 	return out.String()
 }
 
-// settled waits until nothing is left of any transaction but its effects, its locks included.
-func (b *bed) settled() {
-	b.t.Helper()
+// waitResolved waits until no redo records, commit decisions or row locks remain.
+func (fx *fixture) waitResolved() {
+	fx.t.Helper()
 	begin := time.Now()
-	b.until("no record and no decision is left", recovery, func() bool {
-		for _, n := range b.nodes {
-			v, err := n.get("SELECT (SELECT COUNT(*) FROM _pelorus.redo) + (SELECT COUNT(*) FROM _pelorus.decision)")
+	fx.waitFor("no redo record or commit decision remains", recoveryTimeout, func() bool {
+		for _, n := range fx.nodes {
+			v, err := n.queryValue("SELECT (SELECT COUNT(*) FROM _pelorus.redo) + (SELECT COUNT(*) FROM _pelorus.decision)")
 			if err != nil || v != "0" {
 				return false
 			}
 		}
 		return true
 	})
-	b.t.Logf("settled after %v", time.Since(begin).Round(time.Millisecond))
-	for _, n := range b.nodes {
+	fx.t.Logf("resolved after %v", time.Since(begin).Round(time.Millisecond))
+	for _, n := range fx.nodes {
 		n.exec("SET innodb_lock_wait_timeout = 10", "UPDATE bank.account SET balance = balance + 1", "UPDATE bank.account SET balance = balance - 1")
 	}
 }
 
-// outcome checks a transaction by its log rows: it must be on both shards exactly once, or on none.
-func (b *bed) outcome(txn string) (committed bool) {
-	b.t.Helper()
+// checkAtomic checks that a transaction's row in bank.log exists exactly once on both shards or on neither. It reports whether the transaction committed.
+func (fx *fixture) checkAtomic(txn string) (committed bool) {
+	fx.t.Helper()
 	var counts [2]string
-	for i, n := range b.nodes {
-		v, err := n.get("SELECT COUNT(*) FROM bank.log WHERE txn = '" + txn + "'")
+	for i, n := range fx.nodes {
+		v, err := n.queryValue("SELECT COUNT(*) FROM bank.log WHERE txn = '" + txn + "'")
 		if err != nil {
-			b.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 		counts[i] = v
 	}
@@ -323,26 +322,26 @@ func (b *bed) outcome(txn string) (committed bool) {
 	case [2]string{"1", "1"}:
 		return true
 	}
-	b.t.Fatalf("%s is %v times on the shards: want 1 and 1, or 0 and 0\n%s", txn, counts, b.describe())
+	fx.t.Fatalf("%s was applied %v times on the shards, want [1 1] or [0 0]\n%s", txn, counts, fx.describe())
 	return false
 }
 
-// balanced checks that no money was made or lost.
-func (b *bed) balanced() {
-	b.t.Helper()
+// checkBalance checks that the total balance is unchanged.
+func (fx *fixture) checkBalance() {
+	fx.t.Helper()
 	sum := 0
-	for _, n := range b.nodes {
-		v, err := n.get("SELECT SUM(balance) FROM bank.account")
+	for _, n := range fx.nodes {
+		v, err := n.queryValue("SELECT SUM(balance) FROM bank.account")
 		if err != nil {
-			b.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 		var one int
 		if _, err := fmt.Sscan(v, &one); err != nil {
-			b.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 		sum += one
 	}
-	if want := len(b.nodes) * accounts * 1000; sum != want {
-		b.t.Fatalf("there is %d in the bank, want %d", sum, want)
+	if want := len(fx.nodes) * accounts * 1000; sum != want {
+		fx.t.Fatalf("total balance is %d, want %d", sum, want)
 	}
 }

@@ -25,22 +25,21 @@ const bankVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "
 const bankSchema = `CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
 CREATE TABLE log (account int NOT NULL, txn varchar(40) NOT NULL, side int NOT NULL, at datetime(6) NOT NULL, PRIMARY KEY (account, txn, side));`
 
-// TestCluster does the same as TestBank with a whole cluster, an ordinary driver, and kill -9 of the gateway's and the
-// servers' processes.
-func TestCluster(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestTransfersInFullCluster is like TestTransfersUnderRandomFaults but uses a complete cluster and a standard driver. It sends SIGKILL to gateway and server processes.
+func TestTransfersInFullCluster(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			wholeBank(t, family)
+			runClusterBank(t, flavor)
 		})
 	}
 }
 
-// customers is how many accounts the bank of a whole cluster has, with 1000 each.
+// customers is the number of bank accounts in a complete cluster. Each starts with a balance of 1000.
 const customers = 40
 
-// bankCluster starts a cluster with a bank in it.
-func bankCluster(t *testing.T, family string, gateways, replicas int) *cluster.Cluster {
+// startBankCluster starts a cluster with a populated bank keyspace.
+func startBankCluster(t *testing.T, flavor string, gateways, replicas int) *cluster.Cluster {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range map[string]string{"vschema.json": bankVSchema, "schema.sql": bankSchema} {
@@ -48,7 +47,7 @@ func bankCluster(t *testing.T, family string, gateways, replicas int) *cluster.C
 			t.Fatal(err)
 		}
 	}
-	c := cluster.Start(t, cluster.Options{Family: family, Config: fmt.Sprintf(`
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: fmt.Sprintf(`
 gateways: %d
 keyspaces:
   - name: bank
@@ -66,32 +65,31 @@ keyspaces:
 	return c
 }
 
-// trade lets clients pay one another until ctx ends, each through one of the gateways, and returns what they were told once
-// traded is called.
-func trade(ctx context.Context, gateways ...*sql.DB) (traded func() [][]promise) {
+// startTransfers starts clients that transfer money until ctx is done, each through one of the gateways. The returned function waits for the clients and returns their results.
+func startTransfers(ctx context.Context, gateways ...*sql.DB) (collectResults func() [][]clientResult) {
 	var wg sync.WaitGroup
-	promises := make([][]promise, clients)
+	results := make([][]clientResult, clients)
 	for i := range clients {
 		rng := rand.New(rand.NewPCG(1, uint64(i)))
 		wg.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				id := fmt.Sprintf("%d-%d", i, n)
-				err := pay(gateways[i%len(gateways)], id, rng.IntN(customers), rng.IntN(customers), 1+rng.IntN(50))
-				promises[i] = append(promises[i], promise{id, err})
+				err := execTransfer(gateways[i%len(gateways)], id, rng.IntN(customers), rng.IntN(customers), 1+rng.IntN(50))
+				results[i] = append(results[i], clientResult{id, err})
 				if err != nil {
-					wait(ctx, 50*time.Millisecond)
+					sleep(ctx, 50*time.Millisecond)
 				}
 			}
 		})
 	}
-	return func() [][]promise { wg.Wait(); return promises }
+	return func() [][]clientResult { wg.Wait(); return results }
 }
 
-// unfinished waits until no shard has anything left to finish, which must be so within the time for recovery.
-func unfinished(t *testing.T, c *cluster.Cluster) {
+// waitClusterResolved waits until no shard has unresolved transactions. The test fails if that takes longer than recoveryTimeout.
+func waitClusterResolved(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	began := time.Now()
-	c.WaitFor("nothing undecided", func() error {
+	c.WaitFor("all transactions to be resolved", func() error {
 		for _, shard := range []string{"bank/-80", "bank/80-"} {
 			if out, err := c.Try("transaction", "list", shard); err != nil || strings.Count(out, "\n") != 1 {
 				return fmt.Errorf("%s: %w: %s", shard, errors.Join(err, errors.New("unfinished transactions")), out)
@@ -99,38 +97,38 @@ func unfinished(t *testing.T, c *cluster.Cluster) {
 		}
 		return nil
 	})
-	if took := time.Since(began); took > recovery {
+	if took := time.Since(began); took > recoveryTimeout {
 		t.Errorf("recovery took %v", took)
 	}
 }
 
-func wholeBank(t *testing.T, family string) {
-	c := bankCluster(t, family, 1, 0)
-	ctx, cancel := context.WithTimeout(t.Context(), bankTime)
+func runClusterBank(t *testing.T, flavor string) {
+	c := startBankCluster(t, flavor, 1, 0)
+	ctx, cancel := context.WithTimeout(t.Context(), bankDuration)
 	defer cancel()
-	traded := trade(ctx, c.DB("bank"))
+	collectResults := startTransfers(ctx, c.DB("bank"))
 	rng := rand.New(rand.NewPCG(2, 2))
-	for wait(ctx, time.Second) {
+	for sleep(ctx, time.Second) {
 		if rng.IntN(2) == 0 {
-			c.Kill(pick(c, devcluster.RoleGateway, rng))
+			c.Kill(pickProcess(c, devcluster.RoleGateway, rng))
 			c.Up()
 		} else {
-			c.Kill(pick(c, devcluster.RoleMysqld, rng))
+			c.Kill(pickProcess(c, devcluster.RoleMysqld, rng))
 		}
 	}
-	promises := traded()
+	results := collectResults()
 	c.Up()
-	unfinished(t, c)
-	audit(t, c.DB("bank"), promises, customers*1000)
+	waitClusterResolved(t, c)
+	audit(t, c.DB("bank"), results, customers*1000)
 	for _, verb := range []string{"show", "retry", "discard"} {
 		if _, err := c.Try("transaction", verb, "bank/-80", "none"); err == nil || !strings.Contains(err.Error(), "no record of this transaction") {
-			t.Errorf("%s of a transaction that is not there: %v", verb, err)
+			t.Errorf("%s of a nonexistent transaction: %v", verb, err)
 		}
 	}
 }
 
-// pick names a process of a role that runs; a server may just be being started again.
-func pick(c *cluster.Cluster, role string, rng *rand.Rand) string {
+// pickProcess returns the name of a random running process with the given role. It waits for one, because servers may be restarting.
+func pickProcess(c *cluster.Cluster, role string, rng *rand.Rand) string {
 	var names []string
 	c.WaitFor("a process of role "+role, func() error {
 		running := c.Running()
@@ -140,18 +138,18 @@ func pick(c *cluster.Cluster, role string, rng *rand.Rand) string {
 			}
 		}
 		if len(names) == 0 {
-			return errors.New("none runs")
+			return errors.New("none is running")
 		}
 		return nil
 	})
 	return names[rng.IntN(len(names))]
 }
 
-// errInDoubt says that a COMMIT was sent and its answer was no refusal.
-var errInDoubt = errors.New("the outcome is not known")
+// errInDoubt marks an error returned by COMMIT, after which the transaction may or may not have committed.
+var errInDoubt = errors.New("commit outcome is unknown")
 
-func pay(db *sql.DB, id string, from, to, amount int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), recovery)
+func execTransfer(db *sql.DB, id string, from, to, amount int) error {
+	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
 	defer cancel()
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
@@ -176,12 +174,12 @@ func pay(db *sql.DB, id string, from, to, amount int) error {
 	return nil
 }
 
-// audit compares what is in the bank with what clients were told.
-func audit(t *testing.T, db *sql.DB, promises [][]promise, want int) {
+// audit compares the stored data with the results that the clients received.
+func audit(t *testing.T, db *sql.DB, results [][]clientResult, want int) {
 	t.Helper()
 	var sum int
 	if err := db.QueryRow("SELECT SUM(balance) FROM account").Scan(&sum); err != nil || sum != want {
-		t.Errorf("there is %d in the bank, want %d: %v", sum, want, err)
+		t.Errorf("total balance is %d, want %d: %v", sum, want, err)
 	}
 	sides := map[string]int{}
 	rows, err := db.Query("SELECT txn FROM log")
@@ -199,30 +197,30 @@ func audit(t *testing.T, db *sql.DB, promises [][]promise, want int) {
 	if err := rows.Err(); err != nil {
 		t.Fatal(err)
 	}
-	acked, refused, doubtful := 0, 0, 0
-	for _, list := range promises {
+	acked, failed, inDoubt := 0, 0, 0
+	for _, list := range results {
 		for _, p := range list {
 			n := sides[p.id]
 			switch {
 			case n != 0 && n != 2:
-				t.Errorf("%s has %d of 2 sides", p.id, n)
+				t.Errorf("%s has %d of 2 log rows", p.id, n)
 			case p.err == nil && n == 0:
-				t.Errorf("%s was acknowledged, and is not there", p.id)
+				t.Errorf("%s was acknowledged but is missing", p.id)
 			case p.err != nil && !errors.Is(p.err, errInDoubt) && n != 0:
-				t.Errorf("%s is there, though it failed before its COMMIT: %v", p.id, p.err)
+				t.Errorf("%s was committed although it failed before COMMIT: %v", p.id, p.err)
 			}
 			switch {
 			case p.err == nil:
 				acked++
 			case errors.Is(p.err, errInDoubt):
-				doubtful++
+				inDoubt++
 			default:
-				refused++
+				failed++
 			}
 		}
 	}
-	t.Logf("%d committed, %d refused, %d in doubt", acked, refused, doubtful)
+	t.Logf("%d committed, %d failed, %d in doubt", acked, failed, inDoubt)
 	if acked == 0 {
-		t.Error("nothing was committed: the test has tested nothing")
+		t.Error("no transaction was committed, so the test is inconclusive")
 	}
 }

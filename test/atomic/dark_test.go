@@ -10,120 +10,117 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// dark begins the names of shards whose servers take connections and never say a word.
-const dark = "bank/dark"
+// unresponsivePrefix is the name prefix of shards whose servers accept connections but never respond.
+const unresponsivePrefix = "bank/dark"
 
-// TestDark leaves work behind for shards that do not answer, more than recovery can have in hand at once, and then a
-// transaction of shards that are well: it must not wait for the others.
-func TestDark(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestUnresponsiveShardsDoNotBlockResolver gives the resolver more work for unresponsive shards than it can process at once. A later transaction between healthy shards must not wait for that work.
+func TestUnresponsiveShardsDoNotBlockResolver(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			b := newBed(t, family)
-			t.Run("participants", func(t *testing.T) { b.with(t).darkParticipants() })
-			t.Run("opening", func(t *testing.T) { b.with(t).darkOpening() })
-			t.Run("coordinators", func(t *testing.T) { b.with(t).darkCoordinators() })
+			fx := newFixture(t, flavor)
+			t.Run("participants", func(t *testing.T) { fx.forSubtest(t).unresponsiveParticipants() })
+			t.Run("startup", func(t *testing.T) { fx.forSubtest(t).unresponsiveAtStartup() })
+			t.Run("coordinators", func(t *testing.T) { fx.forSubtest(t).unresponsiveCoordinators() })
 		})
 	}
 }
 
-// silence starts the server of the dark shards. What it returns is closed when somebody has connected to it.
-func (b *bed) silence() (asked chan struct{}) {
-	b.t.Helper()
+// startUnresponsiveServer starts the listener for the unresponsive shards. The returned channel is closed on the first connection.
+func (fx *fixture) startUnresponsiveServer() (connected chan struct{}) {
+	fx.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		b.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
-	asked = make(chan struct{})
+	connected = make(chan struct{})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		var held []net.Conn
+		var conns []net.Conn
 		for {
 			c, err := l.Accept()
 			if err != nil {
 				break
 			}
-			if held = append(held, c); len(held) == 1 {
-				close(asked)
+			if conns = append(conns, c); len(conns) == 1 {
+				close(connected)
 			}
 		}
-		for _, c := range held {
-			_ = c.Close() // nothing was said on it
+		for _, c := range conns {
+			_ = c.Close() // nothing was sent
 		}
 	}()
-	b.t.Cleanup(func() {
-		_ = l.Close() // it ends the loop above
+	fx.t.Cleanup(func() {
+		_ = l.Close() // ends the accept loop
 		<-done
 	})
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.dark = l.Addr().String()
-	return asked
+	fx.mu.Lock()
+	defer fx.mu.Unlock()
+	fx.unresponsiveAddr = l.Addr().String()
+	return connected
 }
 
-// darkParticipants has old decisions that may only be forgotten once shards have been asked which do not answer. Asking them
-// all takes far longer than the transaction has.
-func (b *bed) darkParticipants() {
-	asked := b.silence()
-	participant := b.nodes[1]
+// unresponsiveParticipants creates old commit decisions that can be purged only after querying unresponsive shards. Querying all of them takes far longer than the healthy transaction is allowed.
+func (fx *fixture) unresponsiveParticipants() {
+	connected := fx.startUnresponsiveServer()
+	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	for i := range 20 {
-		participant.exec(redo.Decide(fmt.Sprintf("dark-%d", i), redo.Commit, []string{participant.name, fmt.Sprintf("%s-%d", dark, i)}))
+		participant.exec(redo.InsertDecision(fmt.Sprintf("dark-%d", i), redo.Commit, []string{participant.name, fmt.Sprintf("%s-%d", unresponsivePrefix, i)}))
 	}
 	participant.exec("UPDATE _pelorus.decision SET created_at = created_at - INTERVAL 1 MINUTE")
 	participant.resolver.Start()
 	select {
-	case <-asked:
-	case <-b.t.Context().Done():
-		b.t.Fatal("nobody asks the participants of old decisions")
+	case <-connected:
+	case <-fx.t.Context().Done():
+		fx.t.Fatal("the resolver did not query the participants of old decisions")
 	}
-	b.healthy("beside dark participants")
+	fx.checkHealthyShardsResolve("beside dark participants")
 	participant.exec("DELETE FROM _pelorus.decision")
 }
 
-// darkOpening opens a server with a record that can't be replayed and whose coordinator does not answer: nothing can be locked, so
-// there is nothing to wait for.
-func (b *bed) darkOpening() {
-	b.silence()
-	participant := b.nodes[1]
+// unresponsiveAtStartup enables writes on a server that has an unreplayable redo record whose coordinator does not respond. No rows can be locked, so the server must not wait.
+func (fx *fixture) unresponsiveAtStartup() {
+	fx.startUnresponsiveServer()
+	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	participant.exec(string(redo.InsertRecord(&redo.Record{
-		TxnID: "0-dark", Participant: participant.name, Coordinator: dark, Term: 1, ConnID: 1 << 40, Database: "no_such", Key: redo.Key(app.Password),
+		TxnID: "0-dark", Participant: participant.name, Coordinator: unresponsivePrefix, Term: 1, ConnID: 1 << 40, Database: "no_such", Key: redo.Key(app.Password),
 	})))
-	if err := participant.resolver.BeforeOpen(b.t.Context(), participant.db); err != nil {
-		b.t.Fatal(err)
+	if err := participant.resolver.BeforeOpen(fx.t.Context(), participant.db); err != nil {
+		fx.t.Fatal(err)
 	}
 	if s := participant.resolver.State(); s.Working != 1 {
-		b.t.Errorf("%+v: the server was kept closed until the coordinator had been asked", s)
+		fx.t.Errorf("%+v: the server stayed fenced until the coordinator had been queried", s)
 	}
 	participant.resolver.Stop()
 	participant.exec("DELETE FROM _pelorus.redo")
 	participant.resolver.Start()
 }
 
-// darkCoordinators has transactions of two coordinators that do not answer, more than are looked at in one round.
-func (b *bed) darkCoordinators() {
-	asked := b.silence()
-	participant := b.nodes[1]
+// unresponsiveCoordinators creates transactions with two unresponsive coordinators, more than the resolver reads in one pass.
+func (fx *fixture) unresponsiveCoordinators() {
+	connected := fx.startUnresponsiveServer()
+	participant := fx.nodes[1]
 	for i := range 300 {
-		id := fmt.Sprintf("0-dark-%03d", i) // in the order of time, as those of gateways are
+		id := fmt.Sprintf("0-dark-%03d", i) // sorts chronologically, like real transaction IDs
 		participant.exec(string(redo.InsertRecord(&redo.Record{
-			TxnID: id, Participant: participant.name, Coordinator: fmt.Sprintf("%s-%d", dark, i%2), Term: 1, ConnID: 1 << 40, Database: "bank",
+			TxnID: id, Participant: participant.name, Coordinator: fmt.Sprintf("%s-%d", unresponsivePrefix, i%2), Term: 1, ConnID: 1 << 40, Database: "bank",
 			Statements: []redo.Statement{{SQL: []byte("INSERT INTO log (txn, at) VALUES ('" + id + "', NOW(6))"), Affected: 1}},
 		})))
 	}
-	<-asked
-	b.healthy("beside dark coordinators")
+	<-connected
+	fx.checkHealthyShardsResolve("beside dark coordinators")
 }
 
-// healthy holds that a transaction of the two shards that are well is finished, though its gateway has died.
-func (b *bed) healthy(id string) {
-	b.t.Helper()
-	b.killedGateway(transfer{ID: id, From: 1, To: 1, Amount: 1}, "decided")
-	b.until("a transaction of shards that are well is finished", recovery, func() bool {
-		n, err := b.nodes[1].get("SELECT COUNT(*) FROM bank.log WHERE txn = '" + id + "'")
+// checkHealthyShardsResolve checks that a transaction between the two healthy shards completes after its gateway dies.
+func (fx *fixture) checkHealthyShardsResolve(id string) {
+	fx.t.Helper()
+	fx.crashGatewayAt(transfer{ID: id, From: 1, To: 1, Amount: 1}, "decided")
+	fx.waitFor("a transaction between healthy shards is resolved", recoveryTimeout, func() bool {
+		n, err := fx.nodes[1].queryValue("SELECT COUNT(*) FROM bank.log WHERE txn = '" + id + "'")
 		return err == nil && strings.TrimSpace(n) == "1"
 	})
-	b.outcome(id)
+	fx.checkAtomic(id)
 }

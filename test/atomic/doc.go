@@ -1,5 +1,4 @@
-// Package atomic holds the tests of transactions across shards while everything that takes part in them dies: gateways as
-// processes of their own, servers, connections; at each step of a commit and at random.
+// Package txn tests the atomicity of cross-shard transactions. It kills gateway processes, servers and connections, both at each step of a commit and at random.
 //
-// It has no code of the product, and needs real servers of both families.
+// The package contains only tests, which need real MySQL and MariaDB servers.
 package atomic

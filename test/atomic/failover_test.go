@@ -14,43 +14,42 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestFailover lets clients of two gateways pay one another while the primaries of both shards die for good, one after the
-// other and each together with a gateway, and replicas take over with what transactions have left in their redo tables.
-func TestFailover(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestTransfersDuringFailover runs transfers through two gateways while the primary of each shard in turn is killed permanently, together with a gateway. The promoted replicas must resolve the transactions in their redo tables.
+func TestTransfersDuringFailover(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			c := bankCluster(t, family, 2, 2)
+			c := startBankCluster(t, flavor, 2, 2)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
-			traded := trade(ctx, c.DB("bank"), second(t, c))
+			collectResults := startTransfers(ctx, c.DB("bank"), openSecondGateway(t, c))
 			for i, shard := range []string{"-80", "80-"} {
-				wait(ctx, 2*time.Second)
-				dead := reigns(t, c, shard)
+				sleep(ctx, 2*time.Second)
+				dead := primaryOf(t, c, shard)
 				for _, name := range []string{fmt.Sprintf("gateway-%d", i+1), "tablet-" + dead, "mysqld-" + dead} {
 					c.Kill(name)
 				}
 				began := time.Now()
-				c.WaitFor("another primary of "+shard, func() error {
-					if reigns(t, c, shard) == dead {
-						return fmt.Errorf("%s still reigns", dead)
+				c.WaitFor("a new primary of "+shard, func() error {
+					if primaryOf(t, c, shard) == dead {
+						return fmt.Errorf("%s is still primary", dead)
 					}
 					return nil
 				})
-				t.Logf("%s: %s died with a gateway, %s reigns after %.1f s", shard, dead, reigns(t, c, shard), time.Since(began).Seconds())
+				t.Logf("%s: %s died with a gateway, %s became primary after %.1f s", shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
 				c.Pelorus("local", "restart", fmt.Sprintf("gateway-%d", i+1), "--dir", c.Dir)
 			}
-			wait(ctx, 2*time.Second)
+			sleep(ctx, 2*time.Second)
 			cancel()
-			promises := traded()
-			unfinished(t, c)
-			audit(t, c.DB("bank"), promises, customers*1000)
+			results := collectResults()
+			waitClusterResolved(t, c)
+			audit(t, c.DB("bank"), results, customers*1000)
 		})
 	}
 }
 
-// reigns names the primary of a shard.
-func reigns(t *testing.T, c *cluster.Cluster, shard string) string {
+// primaryOf returns the alias of a shard's primary.
+func primaryOf(t *testing.T, c *cluster.Cluster, shard string) string {
 	t.Helper()
 	for _, p := range c.Processes() {
 		if p.Role == devcluster.RoleTablet && p.Shard == shard && p.TabletType == "primary" {
@@ -61,8 +60,8 @@ func reigns(t *testing.T, c *cluster.Cluster, shard string) string {
 	return ""
 }
 
-// second is a pool of connections to the second gateway.
-func second(t *testing.T, c *cluster.Cluster) *sql.DB {
+// openSecondGateway returns a connection pool for the second gateway.
+func openSecondGateway(t *testing.T, c *cluster.Cluster) *sql.DB {
 	t.Helper()
 	for _, p := range c.Processes() {
 		if p.Name != "gateway-2" {

@@ -20,16 +20,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// gate is the part of a gateway that commits.
-type gate struct {
+// testGateway contains only the commit path of a gateway.
+type testGateway struct {
 	names [2]string
 	pools [2]*pool.Pool
 	mu    sync.Mutex
 	used  []*pool.Conn
 }
 
-func newGate(names, addrs [2]string) *gate {
-	g := &gate{names: names}
+func newTestGateway(names, addrs [2]string) *testGateway {
+	g := &testGateway{names: names}
 	for i, addr := range addrs {
 		g.pools[i] = pool.New(pool.Config{
 			Dial: client.Config{Addr: addr, User: app.User, Password: app.Password, Database: "bank", ConnectTimeout: 5 * time.Second},
@@ -39,54 +39,54 @@ func newGate(names, addrs [2]string) *gate {
 	return g
 }
 
-func (b *bed) gate() *gate {
-	g := newGate([2]string{b.nodes[0].name, b.nodes[1].name}, [2]string{b.nodes[0].srv.Addr, b.nodes[1].srv.Addr})
-	b.t.Cleanup(g.close)
+func (fx *fixture) newGateway() *testGateway {
+	g := newTestGateway([2]string{fx.nodes[0].name, fx.nodes[1].name}, [2]string{fx.nodes[0].srv.Addr, fx.nodes[1].srv.Addr})
+	fx.t.Cleanup(g.close)
 	return g
 }
 
-func (g *gate) close() {
+func (g *testGateway) close() {
 	for _, p := range g.pools {
 		p.Close()
 	}
 }
 
-// cutOff closes the sockets of the transaction that is under way.
-func (g *gate) cutOff() {
+// disconnect closes the sockets of the transaction in progress.
+func (g *testGateway) disconnect() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, c := range g.used {
-		_ = c.Kill() // a socket that is closed already is as good
+		_ = c.Kill() // the socket may already be closed
 	}
 }
 
-func (g *gate) use(c *pool.Conn) {
+func (g *testGateway) track(c *pool.Conn) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.used = append(g.used, c)
 }
 
-func (g *gate) unuse() {
+func (g *testGateway) clearTracked() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.used = nil
 }
 
-// transfer says what goes from one shard's account to the other's.
+// transfer moves an amount from an account on one shard to an account on the other.
 type transfer struct {
 	ID       string
 	From, To int
 	Amount   int
-	// First is the shard that coordinates.
+	// First is the index of the coordinator shard.
 	First int
 }
 
-// run does the transfer as a session of a gateway does: begin, change, commit, and give the connections back.
-func (g *gate) run(ctx context.Context, tr transfer, hooks txn.Hooks) error {
+// run executes the transfer as a gateway session would: it begins, writes, commits and releases the connections.
+func (g *testGateway) run(ctx context.Context, tr transfer, hooks txn.Hooks) error {
 	parts := make([]txn.Participant, 0, 2)
 	broken := []*pool.Conn{}
 	defer func() {
-		g.unuse()
+		g.clearTracked()
 		for _, p := range parts {
 			if slices.Contains(broken, p.Conn) || p.Conn.Broken() {
 				p.Conn.Discard()
@@ -102,7 +102,7 @@ func (g *gate) run(ctx context.Context, tr transfer, hooks txn.Hooks) error {
 		if err != nil {
 			return err
 		}
-		g.use(conn)
+		g.track(conn)
 		keyspace, shard := g.names[i][:4], g.names[i][5:]
 		parts = append(parts, txn.Participant{Keyspace: keyspace, Shard: shard, Term: 1, Conn: conn, Database: "bank"})
 		p := &parts[len(parts)-1]
@@ -127,29 +127,29 @@ func (g *gate) run(ctx context.Context, tr transfer, hooks txn.Hooks) error {
 	return err
 }
 
-// errand is what a gateway in a process of its own does: one transfer, and die at a step.
-type errand struct {
+// crashJob instructs a gateway subprocess to run one transfer and kill itself at Step.
+type crashJob struct {
 	Names, Addrs [2]string
 	Transfer     transfer
 	Step         string
 }
 
-const errandEnv = "PELORUS_TEST_ERRAND"
+const crashJobEnv = "PELORUS_TEST_ERRAND"
 
 func TestMain(m *testing.M) {
-	if text := os.Getenv(errandEnv); text != "" {
-		os.Exit(runErrand(text))
+	if text := os.Getenv(crashJobEnv); text != "" {
+		os.Exit(runCrashJob(text))
 	}
 	os.Exit(m.Run())
 }
 
-func runErrand(text string) int {
-	var e errand
+func runCrashJob(text string) int {
+	var e crashJob
 	if err := json.Unmarshal([]byte(text), &e); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 2
 	}
-	err := newGate(e.Names, e.Addrs).run(context.Background(), e.Transfer, txn.Hooks{At: func(step string) {
+	err := newTestGateway(e.Names, e.Addrs).run(context.Background(), e.Transfer, txn.Hooks{At: func(step string) {
 		if step == e.Step {
 			if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
 				fmt.Fprintln(os.Stderr, err)
@@ -157,25 +157,25 @@ func runErrand(text string) int {
 			select {}
 		}
 	}})
-	fmt.Fprintln(os.Stderr, "the gateway lived through its transfer:", err)
+	fmt.Fprintln(os.Stderr, "the gateway survived its transfer:", err)
 	return 1
 }
 
-// killedGateway runs a transfer in a process that is killed at a step.
-func (b *bed) killedGateway(tr transfer, step string) {
-	b.t.Helper()
-	e := errand{Transfer: tr, Step: step}
-	for i, n := range b.nodes {
+// crashGatewayAt runs a transfer in a process that is killed at a step.
+func (fx *fixture) crashGatewayAt(tr transfer, step string) {
+	fx.t.Helper()
+	e := crashJob{Transfer: tr, Step: step}
+	for i, n := range fx.nodes {
 		e.Names[i], e.Addrs[i] = n.name, n.srv.Addr
 	}
 	text, err := json.Marshal(e)
 	if err != nil {
-		b.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), errandEnv+"="+string(text))
+	cmd.Env = append(os.Environ(), crashJobEnv+"="+string(text))
 	out, err := cmd.CombinedOutput()
 	if status, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || !status.Signaled() || status.Signal() != syscall.SIGKILL {
-		b.t.Fatalf("the gateway was not killed at %s: %v\n%s", step, err, out)
+		fx.t.Fatalf("the gateway was not killed at %s: %v\n%s", step, err, out)
 	}
 }

@@ -40,18 +40,18 @@ const (
 func targetNames() []string { return []string{targetDirect, targetRouter, targetPlain, targetShards} }
 
 const (
-	// stopTime bounds the end of the cluster and of Router.
-	stopTime = time.Minute
-	// routerTime bounds Router's start.
-	routerTime = 20 * time.Second
-	pollStep   = 50 * time.Millisecond
-	// Router's port is taken from below the range of the kernel's client ports.
+	// stopTimeout limits the shutdown of the cluster and MySQL Router.
+	stopTimeout = time.Minute
+	// routerStartTimeout limits the startup of MySQL Router.
+	routerStartTimeout = 20 * time.Second
+	pollInterval       = 50 * time.Millisecond
+	// Router's port is chosen from below the ephemeral range.
 	firstPort, lastPort = 23210, 23390
 	// benchUser has no password: the servers listen on loopback only and are removed at the end.
 	benchUser = "bench"
 )
 
-// clusterYAML has no replicas and no semi-sync, so that a write costs each target the same at the server.
+// clusterYAML has no replicas and no semi-sync, so that a write has the same server-side cost for every target.
 const clusterYAML = `flavor: %s
 cells: [zone1]
 keyspaces:
@@ -66,16 +66,16 @@ const vschemaJSON = `{
 }
 `
 
-// target is something that sysbench is pointed at.
+// target is an endpoint that sysbench runs against.
 type target struct {
 	name, user, db string
 	port           int
-	proxy          int // pid of the process in between, 0 for none
+	proxy          int // PID of the proxy, or 0 for none
 	servers        []int
 }
 
-// bed is the cluster, the Router, and what runs in them.
-type bed struct {
+// fixture is the running cluster and MySQL Router.
+type fixture struct {
 	bin, dir      string
 	version       string
 	routerVersion string
@@ -87,9 +87,9 @@ type bed struct {
 	env           []string
 }
 
-// newBed starts everything. A bed that it returns together with an error has to be closed too.
-func newBed(ctx context.Context, cfg *config, bin, dir string) (*bed, error) {
-	b := &bed{bin: bin, dir: filepath.Join(dir, "cluster"), targets: map[string]*target{}}
+// newFixture starts all processes. The caller must close a non-nil fixture even if there is an error.
+func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, error) {
+	b := &fixture{bin: bin, dir: filepath.Join(dir, "cluster"), targets: map[string]*target{}}
 	if cfg.profile != "" {
 		b.env = []string{"PELORUS_GATEWAY_PROFILING=true"}
 	}
@@ -107,13 +107,13 @@ func newBed(ctx context.Context, cfg *config, bin, dir string) (*bed, error) {
 	if err != nil {
 		return b, err
 	}
-	if b.processes, err = processes(out); err != nil {
+	if b.processes, err = parseProcesses(out); err != nil {
 		return b, err
 	}
-	if err := b.makeTargets(); err != nil {
+	if err := b.initTargets(); err != nil {
 		return b, err
 	}
-	if err := b.makeUser(ctx); err != nil {
+	if err := b.createUser(ctx); err != nil {
 		return b, err
 	}
 	if cfg.Flavor == flavorMySQL && slices.Contains(cfg.Targets, targetRouter) {
@@ -124,7 +124,7 @@ func newBed(ctx context.Context, cfg *config, bin, dir string) (*bed, error) {
 	return b, nil
 }
 
-func (b *bed) pelorus(ctx context.Context, args ...string) ([]byte, error) {
+func (b *fixture) pelorus(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, b.bin, args...)
 	cmd.Env = append(os.Environ(), b.env...)
 	var stderr bytes.Buffer
@@ -136,21 +136,21 @@ func (b *bed) pelorus(ctx context.Context, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// processes reads what `local ps --json` prints.
-func processes(out []byte) ([]devcluster.Process, error) {
+// parseProcesses parses the output of `local ps --json`.
+func parseProcesses(out []byte) ([]devcluster.Process, error) {
 	var list []devcluster.Process
 	if err := json.Unmarshal(out, &list); err != nil {
 		return nil, fmt.Errorf("read the list of processes: %w", err)
 	}
 	for _, p := range list {
 		if p.Pid == nil {
-			return nil, fmt.Errorf("process %s does not run; see %s", p.Name, p.Log)
+			return nil, fmt.Errorf("process %s is not running; see %s", p.Name, p.Log)
 		}
 	}
 	return list, nil
 }
 
-func (b *bed) makeTargets() error {
+func (b *fixture) initTargets() error {
 	direct := &target{name: targetDirect, user: benchUser, db: "plain"}
 	router := &target{name: targetRouter, user: benchUser, db: "plain"}
 	plain := &target{name: targetPlain, user: "root", db: "plain"}
@@ -176,10 +176,10 @@ func (b *bed) makeTargets() error {
 	return nil
 }
 
-func (b *bed) target(name string) *target { return b.targets[name] }
+func (b *fixture) target(name string) *target { return b.targets[name] }
 
-// makeUser lets sysbench log in to the server of the keyspace that is not sharded, without the gateway.
-func (b *bed) makeUser(ctx context.Context) error {
+// createUser creates the account that sysbench uses to connect directly to the unsharded keyspace's server.
+func (b *fixture) createUser(ctx context.Context) error {
 	creds, err := credentials.Load(filepath.Join(b.dir, "credentials.yaml"))
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func (b *bed) makeUser(ctx context.Context) error {
 		"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER ON *.* TO " + benchUser + "@'%'",
 	} {
 		if _, err := db.ExecContext(ctx, q); err != nil {
-			return fmt.Errorf("make the benchmark's account: %w", err)
+			return fmt.Errorf("create the benchmark account: %w", err)
 		}
 	}
 	return db.QueryRowContext(ctx, "SELECT VERSION()").Scan(&b.version)
@@ -222,9 +222,9 @@ max_connections=2000
 max_connect_errors=1000000
 `
 
-// startRouter starts MySQL Router before the server of the keyspace that is not sharded.
-func (b *bed) startRouter(ctx context.Context, program, dir string) error {
-	program, plugins, err := findRouter(program)
+// startRouter starts MySQL Router in front of the unsharded keyspace's server.
+func (b *fixture) startRouter(ctx context.Context, binary, dir string) error {
+	binary, plugins, err := findRouter(binary)
 	if err != nil {
 		return err
 	}
@@ -243,9 +243,9 @@ func (b *bed) startRouter(ctx context.Context, program, dir string) error {
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		return err
 	}
-	version, err := exec.CommandContext(ctx, program, "--version").Output()
+	version, err := exec.CommandContext(ctx, binary, "--version").Output()
 	if err != nil {
-		return fmt.Errorf("%s --version: %w", program, err)
+		return fmt.Errorf("%s --version: %w", binary, err)
 	}
 	b.routerVersion = strings.TrimSpace(string(version))
 	args := []string{"-c", conf}
@@ -257,7 +257,7 @@ func (b *bed) startRouter(ctx context.Context, program, dir string) error {
 		return err
 	}
 	defer log.Close()
-	cmd := exec.Command(program, args...)
+	cmd := exec.Command(binary, args...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM, Setpgid: true}
 	if err := cmd.Start(); err != nil {
@@ -270,11 +270,11 @@ func (b *bed) startRouter(ctx context.Context, program, dir string) error {
 	return b.awaitRouter(ctx, log.Name())
 }
 
-func (b *bed) awaitRouter(ctx context.Context, log string) error {
-	ctx, cancel := context.WithTimeout(ctx, routerTime)
+func (b *fixture) awaitRouter(ctx context.Context, log string) error {
+	ctx, cancel := context.WithTimeout(ctx, routerStartTimeout)
 	defer cancel()
 	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(b.targets[targetRouter].port))
-	tick := time.NewTicker(pollStep)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		if c, err := net.Dial("tcp", addr); err == nil {
@@ -283,23 +283,23 @@ func (b *bed) awaitRouter(ctx context.Context, log string) error {
 		select {
 		case err := <-b.routerDone:
 			b.routerDone <- err
-			said, _ := os.ReadFile(log)
-			return fmt.Errorf("MySQL Router ended: %w\n%s", err, said)
+			output, _ := os.ReadFile(log)
+			return fmt.Errorf("MySQL Router exited: %w\n%s", err, output)
 		case <-ctx.Done():
-			said, _ := os.ReadFile(log)
-			return fmt.Errorf("MySQL Router does not listen: %w\n%s", ctx.Err(), said)
+			output, _ := os.ReadFile(log)
+			return fmt.Errorf("MySQL Router is not listening: %w\n%s", ctx.Err(), output)
 		case <-tick.C:
 		}
 	}
 }
 
-// findRouter returns Router's program and the directory of its plugins.
-func findRouter(program string) (path, plugins string, err error) {
-	tries := []string{program}
-	if program == "" {
-		tries = []string{filepath.Join(filepath.Dir(mysqld.Locate(flavorMySQL)), "mysqlrouter"), "mysqlrouter"}
+// findRouter returns Router's binary and plugin directory.
+func findRouter(binary string) (path, plugins string, err error) {
+	candidates := []string{binary}
+	if binary == "" {
+		candidates = []string{filepath.Join(filepath.Dir(mysqld.Locate(flavorMySQL)), "mysqlrouter"), "mysqlrouter"}
 	}
-	for _, t := range tries {
+	for _, t := range candidates {
 		if path, err = exec.LookPath(t); err == nil {
 			break
 		}
@@ -318,8 +318,7 @@ func findRouter(program string) (path, plugins string, err error) {
 	return "", "", fmt.Errorf("%s has no plugin routing.so under %s", path, prefix)
 }
 
-// linkPlugins makes a directory of links to Router's plugins, in which they find their libraries although they were unpacked
-// and not installed: they look in ../private, beside the directory that they were loaded from.
+// linkPlugins creates a directory of symlinks to Router's plugins. Plugins load their libraries from ../private, relative to their own directory, which does not exist if the package was only unpacked.
 func linkPlugins(plugins, dir string) (string, error) {
 	libraries, err := filepath.Abs(filepath.Join(plugins, "..", "..", "mysql-router"))
 	if err != nil {
@@ -347,12 +346,11 @@ func freePort() (int, error) {
 			return port, l.Close()
 		}
 	}
-	return 0, fmt.Errorf("no port of %d to %d is free", firstPort, lastPort)
+	return 0, fmt.Errorf("no free port between %d and %d", firstPort, lastPort)
 }
 
-// startProfile has the gateway profile itself for the length of the run, if that is wanted. The returned function waits for
-// the profile and writes it.
-func (b *bed) startProfile(ctx context.Context, cfg *config) func() error {
+// startProfile starts a CPU profile of the gateway for the whole run if -profile is set. The returned function waits until the profile is written.
+func (b *fixture) startProfile(ctx context.Context, cfg *config) func() error {
 	if cfg.profile == "" {
 		return func() error { return nil }
 	}
@@ -389,9 +387,9 @@ func saveProfile(ctx context.Context, port, seconds int, path string) error {
 	return os.WriteFile(path, body, 0o600)
 }
 
-// close ends Router and the cluster.
-func (b *bed) close(w io.Writer) {
-	ctx, cancel := context.WithTimeout(context.Background(), stopTime)
+// close stops Router and the cluster.
+func (b *fixture) close(w io.Writer) {
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if b.router != nil {
 		_ = b.router.Process.Signal(syscall.SIGTERM)
@@ -403,7 +401,7 @@ func (b *bed) close(w io.Writer) {
 	}
 	if b.up {
 		if _, err := b.pelorus(ctx, "down", "--dir", b.dir, "--purge"); err != nil {
-			fmt.Fprintln(w, "the cluster did not end:", err)
+			fmt.Fprintln(w, "failed to stop the cluster:", err)
 		}
 	}
 }

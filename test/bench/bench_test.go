@@ -55,7 +55,7 @@ func TestParseStat(t *testing.T) {
 	}
 }
 
-// TestOwnProcess reads this process: the kernel's files have the form that is expected.
+// TestOwnProcess checks that the real /proc files have the expected format.
 func TestOwnProcess(t *testing.T) {
 	if _, err := cpuTime(os.Getpid()); err != nil {
 		t.Error(err)
@@ -88,7 +88,7 @@ func TestMedian(t *testing.T) {
 	}
 }
 
-// TestSummary: a round in which everything was slow does not spoil a ratio, and promises are judged by ratios to Router.
+// TestSummary checks that a uniformly slow round does not distort a ratio, and that goals are judged relative to Router.
 func TestSummary(t *testing.T) {
 	cfg, err := parseFlags([]string{"-quick", "-targets", "direct,router,pelorus,pelorus-2"}, io.Discard)
 	if err != nil {
@@ -100,7 +100,7 @@ func TestSummary(t *testing.T) {
 			r.Samples = append(r.Samples, sample{Round: round, Target: target, Workload: "point_select", Mode: modeText, Threads: 8, QPS: qps * speed, Queries: 1})
 		}
 	}
-	r.summarise()
+	r.summarize()
 	if len(r.Rows) != 4 {
 		t.Fatalf("%d rows, want one for each target: %+v", len(r.Rows), r.Rows)
 	}
@@ -109,12 +109,12 @@ func TestSummary(t *testing.T) {
 			t.Errorf("row %+v", rw)
 		}
 	}
-	if len(r.Promises) != 2 || !r.Promises[0].Held || r.Promises[1].Held {
-		t.Errorf("promises %+v, want the first held and the second, for two shards, not", r.Promises)
+	if len(r.Goals) != 2 || !r.Goals[0].Met || r.Goals[1].Met {
+		t.Errorf("goals %+v, want the first met and the second (two shards) missed", r.Goals)
 	}
 	var out bytes.Buffer
 	r.print(&out)
-	for _, want := range []string{"1.20, promised 1.15: held", "0.90, promised 0.95: NOT HELD"} {
+	for _, want := range []string{"1.20, goal 1.15: met", "0.90, goal 0.95: MISSED"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report lacks %q:\n%s", want, out.String())
 		}

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// tick is the kernel's unit of processor time in /proc: 1/100 s on every Linux that Go runs on.
+// tick is the unit of CPU time in /proc: 1/100 s on every Linux that Go supports.
 const tick = 10 * time.Millisecond
 
 // sample is one measurement.
@@ -25,17 +25,17 @@ type sample struct {
 	QPS      float64 `json:"queries_per_second"`
 	Queries  float64 `json:"queries"`
 	P95      float64 `json:"p95_milliseconds"`
-	// ProxyCPU and ServerCPU are processor seconds per million queries, of Router or the gateway and of the servers together.
+	// ProxyCPU and ServerCPU are CPU seconds per million queries, for Router or the gateway and for all servers combined.
 	ProxyCPU  float64 `json:"proxy_cpu_seconds_per_million"`
 	ServerCPU float64 `json:"server_cpu_seconds_per_million"`
-	// Others is the share of the machine's processors, in percent, that was used by processes that are no part of this.
+	// Others is the percentage of the machine's CPU used by unrelated processes.
 	Others float64 `json:"others_cpu_percent"`
-	// Ignored is how many transactions sysbench tried again, after a deadlock for one.
+	// Ignored is the number of transactions that sysbench retried, for example after a deadlock.
 	Ignored int `json:"ignored_errors"`
 }
 
-// prepare loads the table of sysbench into both keyspaces, through the gateway, and warms them up.
-func (b *bed) prepare(ctx context.Context, cfg *config) error {
+// prepare loads the sysbench table into both keyspaces through the gateway and warms them up.
+func (b *fixture) prepare(ctx context.Context, cfg *config) error {
 	for _, name := range []string{targetPlain, targetShards} {
 		if _, _, err := runSysbench(ctx, b.target(name), "point_select", "prepare", cfg.Rows, modeText, 1, 0); err != nil {
 			return err
@@ -49,10 +49,10 @@ func (b *bed) prepare(ctx context.Context, cfg *config) error {
 	return nil
 }
 
-// sample measures once, or up to calmTries times until the rest of the machine was calm; it returns the calmest.
-func (b *bed) sample(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
+// sample measures up to maxAttempts times, until unrelated CPU usage is low enough. It returns the least disturbed sample.
+func (b *fixture) sample(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
 	var best *sample
-	for range calmTries {
+	for range maxAttempts {
 		s, err := b.measure(ctx, cfg, t, load, mode, threads)
 		if err != nil {
 			return nil, err
@@ -60,18 +60,18 @@ func (b *bed) sample(ctx context.Context, cfg *config, t *target, load, mode str
 		if best == nil || s.Others < best.Others {
 			best = s
 		}
-		if best.Others <= cfg.Calm {
+		if best.Others <= cfg.MaxOtherCPU {
 			break
 		}
 	}
 	return best, nil
 }
 
-// calmTries is how often a disturbed measurement is made again.
-const calmTries = 10
+// maxAttempts limits how often a disturbed measurement is taken.
+const maxAttempts = 10
 
-// measure measures once.
-func (b *bed) measure(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
+// measure takes a single measurement.
+func (b *fixture) measure(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
 	before, err := b.usage(t)
 	if err != nil {
 		return nil, err
@@ -91,16 +91,15 @@ func (b *bed) measure(ctx context.Context, cfg *config, t *target, load, mode st
 	s.Target, s.Workload, s.Mode, s.Threads = t.name, load, mode, threads
 	s.ProxyCPU = (after.proxy - before.proxy).Seconds() * 1e6 / s.Queries
 	s.ServerCPU = (after.servers - before.servers).Seconds() * 1e6 / s.Queries
-	others := (after.busy - before.busy) - (after.bed - before.bed) - own
+	others := (after.busy - before.busy) - (after.fixture - before.fixture) - own
 	s.Others = max(0, 100*others.Seconds()/(after.all-before.all).Seconds())
 	return s, nil
 }
 
-// usage is processor time up to now: of the process in between, of the target's servers, of everything that bench started,
-// and of the machine, busy and all.
-type usage struct{ proxy, servers, bed, busy, all time.Duration }
+// usage holds cumulative CPU times: of the proxy, the target's servers, all benchmark processes, and the machine (busy and total).
+type usage struct{ proxy, servers, fixture, busy, all time.Duration }
 
-func (b *bed) usage(t *target) (u usage, err error) {
+func (b *fixture) usage(t *target) (u usage, err error) {
 	if u.proxy, u.servers, err = t.cpu(); err != nil {
 		return u, err
 	}
@@ -116,7 +115,7 @@ func (b *bed) usage(t *target) (u usage, err error) {
 		if err != nil {
 			return u, err
 		}
-		u.bed += d
+		u.fixture += d
 	}
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -126,8 +125,7 @@ func (b *bed) usage(t *target) (u usage, err error) {
 	return u, err
 }
 
-// parseMachine reads the first line of proc_stat(5): the time since the start, by what it was used for; the fourth and fifth
-// are idle. Guests' time, from the ninth on, is part of the first two.
+// parseMachine parses the first line of proc_stat(5), the CPU time since boot by category. Values 4 and 5 are idle time. Guest time, from value 9 on, is already included in the first two.
 func parseMachine(stat string) (busy, all time.Duration, err error) {
 	line, _, _ := strings.Cut(stat, "\n")
 	f := strings.Fields(line)
@@ -147,7 +145,7 @@ func parseMachine(stat string) (busy, all time.Duration, err error) {
 	return busy, all, nil
 }
 
-// runSysbench runs one of its scripts and returns what it prints and the processor time that it used itself.
+// runSysbench runs a sysbench script and returns its output and its own CPU time.
 func runSysbench(ctx context.Context, t *target, load, command string, rows int, mode string, threads, seconds int) (string, time.Duration, error) {
 	ps := "disable"
 	if mode == modePrepared {
@@ -197,7 +195,7 @@ func parseSysbench(out string) (*sample, error) {
 	return s, nil
 }
 
-// cpu returns the processor time that the process in between and the servers have used so far.
+// cpu returns the CPU time used so far by the proxy and by the servers.
 func (t *target) cpu() (proxy, servers time.Duration, err error) {
 	if t.proxy != 0 {
 		if proxy, err = cpuTime(t.proxy); err != nil {
@@ -217,12 +215,12 @@ func (t *target) cpu() (proxy, servers time.Duration, err error) {
 func cpuTime(pid int) (time.Duration, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return 0, fmt.Errorf("a measured process has ended: %w", err)
+		return 0, fmt.Errorf("a measured process has exited: %w", err)
 	}
 	return parseStat(string(b))
 }
 
-// parseStat reads utime and stime, fields 14 and 15 of proc_pid_stat(5). The name, field 2, may hold blanks and brackets.
+// parseStat reads utime and stime, fields 14 and 15 of proc_pid_stat(5). The name in field 2 may contain spaces and parentheses.
 func parseStat(stat string) (time.Duration, error) {
 	_, rest, ok := strings.Cut(stat[max(0, strings.LastIndexByte(stat, ')')):], ")")
 	f := strings.Fields(rest)
@@ -234,8 +232,8 @@ func parseStat(stat string) (time.Duration, error) {
 	return time.Duration(user+system) * tick, errors.Join(err1, err2)
 }
 
-// memory returns the resident memory of every process of the bed, in MiB.
-func (b *bed) memory() []memory {
+// memory returns the resident memory of every process in the fixture, in MiB.
+func (b *fixture) memory() []memory {
 	var out []memory
 	add := func(name string, pid int) {
 		if mb, err := residentMB(pid); err == nil {

@@ -1,10 +1,6 @@
-// Command bench measures what Pelorus costs: sysbench against a server itself, MySQL Router before that server, Pelorus before
-// it (a keyspace that is not sharded) and Pelorus before two servers (a keyspace of two shards), all in one run and taking
-// turns, so that what disturbs the machine disturbs all of them. It starts its own cluster and Router, on loopback, and
-// removes them when it ends.
+// Command bench measures the overhead of Pelorus with sysbench. It compares four targets: a server directly, MySQL Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front of two shards. The targets alternate within one run so that machine noise affects them equally. The command starts its own cluster and Router on loopback and removes them on exit.
 //
-// It decides nothing: no test depends on a time that it measures. It does not tune the machine, and it does not compare
-// figures of different runs, which on a shared machine mean little.
+// No test depends on the results. The machine is not tuned, and results from different runs on a shared machine are not comparable.
 package main
 
 import (
@@ -27,10 +23,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/bench/rows"
 )
 
-// workloads are the sysbench scripts that are run, without their prefix.
+// workloads returns the sysbench scripts to run, without the oltp_ prefix.
 func workloads() []string { return []string{"point_select", "read_only", "read_write", "write_only"} }
 
-// modes are the ways of sending statements.
+// modes returns the protocols for sending statements.
 func modes() []string { return []string{modeText, modePrepared} }
 
 const (
@@ -38,7 +34,7 @@ const (
 	modePrepared = "prepared"
 )
 
-// Limits of the flags: beyond them is a typing error.
+// Flag limits. Larger values are most likely typos.
 const (
 	maxSeconds = 3600
 	maxRounds  = 1000
@@ -47,7 +43,7 @@ const (
 	maxRows    = 10_000_000
 )
 
-// config is what a run is told.
+// config holds the settings of a run.
 type config struct {
 	Flavor    string   `json:"flavor"`
 	Seconds   int      `json:"seconds"`
@@ -57,15 +53,15 @@ type config struct {
 	Modes     []string `json:"modes"`
 	Targets   []string `json:"targets"`
 	Rows      int      `json:"rows"`
-	// What is measured: the gateway, or how rows are moved.
+	// What selects the benchmarks: gateway overhead, data movement or both.
 	What  []string `json:"-"`
 	moved rows.Config
-	// Calm is how much of the machine, in percent, others may use before a measurement is made again.
-	Calm    float64 `json:"calm_percent"`
-	pelorus string
-	router  string
-	out     string
-	profile string
+	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is repeated.
+	MaxOtherCPU float64 `json:"calm_percent"`
+	pelorus     string
+	router      string
+	out         string
+	profile     string
 }
 
 func main() {
@@ -79,23 +75,23 @@ func main() {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := all(ctx, cfg, os.Stdout); err != nil {
+	if err := runAll(ctx, cfg, os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		stop()
 		os.Exit(1)
 	}
 }
 
-// What can be measured.
+// Benchmark names.
 const (
 	whatGateway = "gateway"
 	whatRows    = "rows"
 )
 
-// all measures what is wanted, one after the other.
-func all(ctx context.Context, cfg *config, w io.Writer) error {
+// runAll runs the selected benchmarks in sequence.
+func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	if slices.Contains(cfg.What, whatGateway) {
-		if err := run(ctx, cfg, w); err != nil {
+		if err := runGatewayBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -104,7 +100,7 @@ func all(ctx context.Context, cfg *config, w io.Writer) error {
 	}
 	dir, err := os.MkdirTemp("", "pelorus-bench-")
 	if err != nil {
-		return fmt.Errorf("make a directory for the cluster: %w", err)
+		return fmt.Errorf("create the cluster directory: %w", err)
 	}
 	defer os.RemoveAll(dir)
 	c := cfg.moved
@@ -112,12 +108,12 @@ func all(ctx context.Context, cfg *config, w io.Writer) error {
 	if c.Bin, err = filepath.Abs(cfg.pelorus); err != nil {
 		return err
 	}
-	r := &rows.Report{Started: time.Now().UTC(), Machine: machine(), Config: c}
+	r := &rows.Report{Started: time.Now().UTC(), Machine: describeMachine(), Config: c}
 	r.Samples, err = rows.Run(ctx, c, w)
 	r.Print(w)
 	path, serr := r.Save(cfg.out)
 	if serr == nil {
-		fmt.Fprintf(w, "\nAll figures: %s\n", path)
+		fmt.Fprintf(w, "\nFull results: %s\n", path)
 	}
 	return errors.Join(err, serr)
 }
@@ -129,25 +125,25 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	var quick bool
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	fs.SetOutput(w)
-	fs.StringVar(&c.Flavor, "flavor", "mysql", "mysql or mariadb; Router speaks to MySQL only")
-	fs.IntVar(&c.Seconds, "seconds", 5, "seconds of each measurement")
-	fs.IntVar(&c.Rounds, "rounds", 5, "how often each measurement is repeated")
-	fs.StringVar(&threads, "threads", "1,8,32", "client threads")
-	fs.StringVar(&loads, "workloads", strings.Join(workloads(), ","), "sysbench oltp_* scripts")
-	fs.StringVar(&ms, "modes", strings.Join(modes(), ","), "text, prepared")
-	fs.StringVar(&targets, "targets", strings.Join(targetNames(), ","), "what to measure")
-	fs.IntVar(&c.Rows, "rows", 100_000, "rows of the table")
-	fs.Float64Var(&c.Calm, "calm", 100, "make a measurement again, up to 10 times, when others used more than this percentage of the machine")
-	fs.StringVar(&what, "what", whatGateway+","+whatRows, "gateway: what it costs; rows: how fast they are moved between shards")
-	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "rows that are moved")
-	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "changes that are caught up with")
-	fs.IntVar(&c.moved.Writes, "moved-writes", 200, "statements per second through the gateway while rows are copied, compared and caught up with; 0 for none")
-	fs.IntVar(&c.moved.Rounds, "moved-rounds", 3, "how often rows are moved")
-	fs.Func("moved-only", "which of it, separated by commas (default all)", func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
-	fs.BoolVar(&quick, "quick", false, "unless other flags say otherwise: point selects as text, 8 and 32 threads, 9 rounds of 1 second")
-	fs.StringVar(&c.pelorus, "pelorus", "bin/pelorus", "the program to measure")
-	fs.StringVar(&c.router, "router", "", "mysqlrouter (default: the one beside mysqld, or in PATH)")
-	fs.StringVar(&c.out, "out", "bench-results", "directory of the JSON file")
+	fs.StringVar(&c.Flavor, "flavor", "mysql", "server flavor: mysql or mariadb (MySQL Router is measured with mysql only)")
+	fs.IntVar(&c.Seconds, "seconds", 5, "duration of each measurement in seconds")
+	fs.IntVar(&c.Rounds, "rounds", 5, "number of repetitions of each measurement")
+	fs.StringVar(&threads, "threads", "1,8,32", "comma-separated client thread counts")
+	fs.StringVar(&loads, "workloads", strings.Join(workloads(), ","), "comma-separated sysbench oltp_* scripts")
+	fs.StringVar(&ms, "modes", strings.Join(modes(), ","), "comma-separated protocols: text, prepared")
+	fs.StringVar(&targets, "targets", strings.Join(targetNames(), ","), "comma-separated targets to measure")
+	fs.IntVar(&c.Rows, "rows", 100_000, "number of rows in the sysbench table")
+	fs.Float64Var(&c.MaxOtherCPU, "calm", 100, "repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
+	fs.StringVar(&what, "what", whatGateway+","+whatRows, "comma-separated benchmarks: gateway (query overhead), rows (resharding throughput)")
+	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
+	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
+	fs.IntVar(&c.moved.Writes, "moved-writes", 200, "writes per second through the gateway during copy, verify and catch-up (0 disables)")
+	fs.IntVar(&c.moved.Rounds, "moved-rounds", 3, "number of rounds of the rows benchmark")
+	fs.Func("moved-only", "comma-separated measurements of the rows benchmark to run (default: all)", func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
+	fs.BoolVar(&quick, "quick", false, "default to a short run: text point selects, 8 and 32 threads, 9 rounds of 1 second")
+	fs.StringVar(&c.pelorus, "pelorus", "bin/pelorus", "pelorus binary to measure")
+	fs.StringVar(&c.router, "router", "", "path to mysqlrouter (default: next to mysqld, or in PATH)")
+	fs.StringVar(&c.out, "out", "bench-results", "directory for the JSON results")
 	fs.StringVar(&c.profile, "profile", "", "also write a CPU profile of the gateway over the whole run to this file")
 	if err := fs.Parse(args); err != nil {
 		return nil, err
@@ -161,15 +157,14 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 			return nil, err
 		}
 	}
-	if c.Threads, err = numbers(threads); err != nil {
+	if c.Threads, err = parseThreads(threads); err != nil {
 		return nil, err
 	}
 	c.Workloads, c.Modes, c.Targets, c.What = strings.Split(loads, ","), strings.Split(ms, ","), strings.Split(targets, ","), strings.Split(what, ",")
 	return c, c.validate()
 }
 
-// setQuick gives the flags that were not given the values of a short run. Many short rounds stand noise better than few long
-// ones.
+// setQuick applies the defaults of a short run to the flags that were not set. Many short rounds tolerate noise better than a few long ones.
 func setQuick(fs *flag.FlagSet) error {
 	given := map[string]bool{}
 	fs.Visit(func(f *flag.Flag) { given[f.Name] = true })
@@ -184,12 +179,12 @@ func setQuick(fs *flag.FlagSet) error {
 	return nil
 }
 
-func numbers(list string) ([]int, error) {
+func parseThreads(list string) ([]int, error) {
 	var out []int
 	for _, f := range strings.Split(list, ",") {
 		n, err := strconv.Atoi(f)
 		if err != nil || n < 1 || n > maxThreads {
-			return nil, fmt.Errorf("threads %q: want numbers of 1 to %d, separated by commas", list, maxThreads)
+			return nil, fmt.Errorf("invalid threads %q: want comma-separated numbers from 1 to %d", list, maxThreads)
 		}
 		out = append(out, n)
 	}
@@ -206,7 +201,7 @@ func (c *config) validate() error {
 	} {
 		for _, g := range l.given {
 			if !slices.Contains(l.want, g) {
-				return fmt.Errorf("%s %q is none of %s", l.what, g, strings.Join(l.want, ", "))
+				return fmt.Errorf("invalid %s %q: must be one of %s", l.what, g, strings.Join(l.want, ", "))
 			}
 		}
 	}
@@ -228,8 +223,8 @@ func (c *config) validate() error {
 	return nil
 }
 
-// run makes the cluster, measures, and reports. What was measured before an interrupt is reported too.
-func run(ctx context.Context, cfg *config, w io.Writer) error {
+// runGatewayBench creates the cluster, measures and reports. After an interrupt it reports the partial results.
+func runGatewayBench(ctx context.Context, cfg *config, w io.Writer) error {
 	if _, err := exec.LookPath("sysbench"); err != nil {
 		return errors.New("sysbench is not installed: run `scripts/setup.sh bench`")
 	}
@@ -242,34 +237,34 @@ func run(ctx context.Context, cfg *config, w io.Writer) error {
 	}
 	dir, err := os.MkdirTemp("", "pelorus-bench-")
 	if err != nil {
-		return fmt.Errorf("make a directory for the cluster: %w", err)
+		return fmt.Errorf("create the cluster directory: %w", err)
 	}
 	defer os.RemoveAll(dir)
 	fmt.Fprintf(w, "starting a cluster (%s)\n", cfg.Flavor)
-	bed, err := newBed(ctx, cfg, bin, dir)
-	if bed != nil {
-		defer bed.close(w)
+	fx, err := newFixture(ctx, cfg, bin, dir)
+	if fx != nil {
+		defer fx.close(w)
 	}
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(w, "loading %d rows into each keyspace\n", cfg.Rows)
-	if err := bed.prepare(ctx, cfg); err != nil {
+	if err := fx.prepare(ctx, cfg); err != nil {
 		return err
 	}
-	r := &report{Started: time.Now().UTC(), Config: cfg, Machine: machine(), Server: bed.version, RouterVersion: bed.routerVersion}
+	r := &report{Started: time.Now().UTC(), Config: cfg, Machine: describeMachine(), Server: fx.version, RouterVersion: fx.routerVersion}
 	fmt.Fprintf(w, "%d measurements of %d s, about %s\n", cfg.count(), cfg.Seconds, (time.Duration(cfg.count()*(cfg.Seconds+1)) * time.Second).Round(time.Minute))
-	endProfile := bed.startProfile(ctx, cfg)
-	err = measure(ctx, cfg, bed, r, w)
+	endProfile := fx.startProfile(ctx, cfg)
+	err = measure(ctx, cfg, fx, r, w)
 	if perr := endProfile(); perr != nil && err == nil {
 		err = perr
 	}
-	r.RSS = bed.memory()
-	r.summarise()
+	r.RSS = fx.memory()
+	r.summarize()
 	r.print(w)
 	path, serr := r.save(cfg.out)
 	if serr == nil {
-		fmt.Fprintf(w, "\nAll figures: %s\n", path)
+		fmt.Fprintf(w, "\nFull results: %s\n", path)
 	}
 	return errors.Join(err, serr)
 }
@@ -278,16 +273,16 @@ func (c *config) count() int {
 	return c.Rounds * len(c.Threads) * len(c.Workloads) * len(c.Modes) * len(c.Targets)
 }
 
-// measure runs all rounds. Within a round the targets take turns, and begin with another one each time.
-func measure(ctx context.Context, cfg *config, bed *bed, r *report, w io.Writer) error {
+// measure runs all rounds. The targets alternate, and each round starts with a different one.
+func measure(ctx context.Context, cfg *config, fx *fixture, r *report, w io.Writer) error {
 	for round := range cfg.Rounds {
 		fmt.Fprintf(w, "round %d of %d\n", round+1, cfg.Rounds)
 		for _, load := range cfg.Workloads {
 			for _, mode := range cfg.Modes {
 				for _, threads := range cfg.Threads {
 					for i := range cfg.Targets {
-						t := bed.target(cfg.Targets[(i+round)%len(cfg.Targets)])
-						s, err := bed.sample(ctx, cfg, t, load, mode, threads)
+						t := fx.target(cfg.Targets[(i+round)%len(cfg.Targets)])
+						s, err := fx.sample(ctx, cfg, t, load, mode, threads)
 						if err != nil {
 							return err
 						}
@@ -301,8 +296,8 @@ func measure(ctx context.Context, cfg *config, bed *bed, r *report, w io.Writer)
 	return nil
 }
 
-// machine says what the figures were measured on.
-func machine() string {
+// describeMachine returns the CPU count, CPU model and Go version.
+func describeMachine() string {
 	model := runtime.GOARCH
 	if b, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		for line := range strings.Lines(string(b)) {

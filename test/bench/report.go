@@ -12,21 +12,20 @@ import (
 	"time"
 )
 
-// report is the document that a run leaves.
+// report holds the results of a run.
 type report struct {
-	Started       time.Time `json:"started"`
-	Machine       string    `json:"machine"`
-	Server        string    `json:"server"`
-	RouterVersion string    `json:"router,omitempty"`
-	Config        *config   `json:"config"`
-	Rows          []row     `json:"summary"`
-	Promises      []verdict `json:"promises,omitempty"`
-	RSS           []memory  `json:"memory"`
-	Samples       []sample  `json:"samples"`
+	Started       time.Time    `json:"started"`
+	Machine       string       `json:"machine"`
+	Server        string       `json:"server"`
+	RouterVersion string       `json:"router,omitempty"`
+	Config        *config      `json:"config"`
+	Rows          []row        `json:"summary"`
+	Goals         []goalResult `json:"promises,omitempty"`
+	RSS           []memory     `json:"memory"`
+	Samples       []sample     `json:"samples"`
 }
 
-// row sums up one target under one load. The ratios are medians of the rounds' ratios: what disturbed a round is in both
-// of its figures.
+// row summarizes one target under one workload. Ratios are medians of per-round ratios, so that noise within a round cancels out.
 type row struct {
 	Workload  string  `json:"workload"`
 	Mode      string  `json:"mode"`
@@ -42,29 +41,29 @@ type row struct {
 	ServerCPU float64 `json:"server_cpu_seconds_per_million"`
 }
 
-// promise is a ratio to Router that text point selects are to reach.
-type promise struct {
+// goal is the throughput, relative to Router, that text point selects should reach.
+type goal struct {
 	target  string
 	threads int
 	ratio   float64
 }
 
-func promises() []promise {
-	return []promise{{targetPlain, 8, 1.15}, {targetPlain, 32, 1.05}, {targetShards, 8, 0.95}, {targetShards, 32, 0.75}}
+func goals() []goal {
+	return []goal{{targetPlain, 8, 1.15}, {targetPlain, 32, 1.05}, {targetShards, 8, 0.95}, {targetShards, 32, 0.75}}
 }
 
-// verdict says what became of a promise.
-type verdict struct {
+// goalResult records whether a goal was met.
+type goalResult struct {
 	Target  string  `json:"target"`
 	Threads int     `json:"threads"`
 	Want    float64 `json:"want"`
 	Got     float64 `json:"got"`
-	Held    bool    `json:"held"`
+	Met     bool    `json:"held"`
 }
 
-// summarise makes the rows and verdicts of the samples.
-func (r *report) summarise() {
-	r.Rows, r.Promises = nil, nil
+// summarize computes the summary rows and goal results from the samples.
+func (r *report) summarize() {
+	r.Rows, r.Goals = nil, nil
 	for _, load := range r.Config.Workloads {
 		for _, mode := range r.Config.Modes {
 			for _, threads := range r.Config.Threads {
@@ -76,17 +75,17 @@ func (r *report) summarise() {
 			}
 		}
 	}
-	for _, p := range promises() {
+	for _, p := range goals() {
 		for _, rw := range r.Rows {
 			if rw.Workload == "point_select" && rw.Mode == modeText && rw.Target == p.target && rw.Threads == p.threads && rw.ToRouter > 0 {
-				r.Promises = append(r.Promises, verdict{p.target, p.threads, p.ratio, rw.ToRouter, rw.ToRouter >= p.ratio})
+				r.Goals = append(r.Goals, goalResult{p.target, p.threads, p.ratio, rw.ToRouter, rw.ToRouter >= p.ratio})
 			}
 		}
 	}
 }
 
 func (r *report) row(load, mode string, threads int, target string) (row, bool) {
-	of := func(name string) []sample {
+	samplesOf := func(name string) []sample {
 		var out []sample
 		for _, s := range r.Samples {
 			if s.Workload == load && s.Mode == mode && s.Threads == threads && s.Target == name {
@@ -95,14 +94,14 @@ func (r *report) row(load, mode string, threads int, target string) (row, bool) 
 		}
 		return out
 	}
-	mine := of(target)
-	if len(mine) == 0 {
+	samples := samplesOf(target)
+	if len(samples) == 0 {
 		return row{}, false
 	}
 	get := func(f func(*sample) float64) []float64 {
-		out := make([]float64, len(mine))
-		for i := range mine {
-			out[i] = f(&mine[i])
+		out := make([]float64, len(samples))
+		for i := range samples {
+			out[i] = f(&samples[i])
 		}
 		return out
 	}
@@ -110,17 +109,17 @@ func (r *report) row(load, mode string, threads int, target string) (row, bool) 
 	return row{
 		Workload: load, Mode: mode, Threads: threads, Target: target,
 		Median: median(qps), Min: slices.Min(qps), Max: slices.Max(qps),
-		ToDirect: ratio(mine, of(targetDirect)), ToRouter: ratio(mine, of(targetRouter)),
+		ToDirect: ratio(samples, samplesOf(targetDirect)), ToRouter: ratio(samples, samplesOf(targetRouter)),
 		P95:       median(get(func(s *sample) float64 { return s.P95 })),
 		ProxyCPU:  median(get(func(s *sample) float64 { return s.ProxyCPU })),
 		ServerCPU: median(get(func(s *sample) float64 { return s.ServerCPU })),
 	}, true
 }
 
-// ratio is the median of the rounds' ratios, 0 if no round has both.
-func ratio(mine, other []sample) float64 {
+// ratio returns the median per-round ratio, or 0 if no round has both samples.
+func ratio(samples, other []sample) float64 {
 	var out []float64
-	for _, m := range mine {
+	for _, m := range samples {
 		for _, o := range other {
 			if o.Round == m.Round && o.QPS > 0 {
 				out = append(out, m.QPS/o.QPS)
@@ -133,7 +132,7 @@ func ratio(mine, other []sample) float64 {
 	return median(out)
 }
 
-// median of at least one value.
+// median returns the median of a non-empty slice.
 func median(v []float64) float64 {
 	s := slices.Sorted(slices.Values(v))
 	n := len(s)
@@ -146,7 +145,7 @@ func (r *report) print(w io.Writer) {
 	if r.RouterVersion != "" {
 		fmt.Fprintf(w, "router %s, TLS off on both sides\n", r.RouterVersion)
 	} else if r.Config.Flavor == flavorMariaDB {
-		fmt.Fprintln(w, "MySQL Router does not speak to MariaDB: compared with the server itself only")
+		fmt.Fprintln(w, "MySQL Router does not support MariaDB: comparing with direct connections only")
 	}
 	fmt.Fprintf(w, "%d rounds of %d s; ratios are medians of the rounds' ratios; CPU is seconds per million queries\n", r.Config.Rounds, r.Config.Seconds)
 	if len(r.Samples) > 0 {
@@ -169,15 +168,15 @@ func (r *report) print(w io.Writer) {
 		mem = append(mem, fmt.Sprintf("%s %.0f", m.Process, m.MB))
 	}
 	fmt.Fprintf(w, "resident memory at the end, MiB: %s\n", strings.Join(mem, ", "))
-	if len(r.Promises) > 0 {
-		fmt.Fprintln(w, "\nPromises: text point selects, in relation to Router")
+	if len(r.Goals) > 0 {
+		fmt.Fprintln(w, "\nGoals: text point select throughput relative to Router")
 	}
-	for _, p := range r.Promises {
-		word := "held"
-		if !p.Held {
-			word = "NOT HELD"
+	for _, p := range r.Goals {
+		word := "met"
+		if !p.Met {
+			word = "MISSED"
 		}
-		fmt.Fprintf(w, "  %-10s %2d threads: %.2f, promised %.2f: %s\n", p.Target, p.Threads, p.Got, p.Want, word)
+		fmt.Fprintf(w, "  %-10s %2d threads: %.2f, goal %.2f: %s\n", p.Target, p.Threads, p.Got, p.Want, word)
 	}
 }
 
@@ -191,15 +190,15 @@ func optional(v float64) string {
 // save writes the report as JSON and returns the file's path.
 func (r *report) save(dir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("save the figures: %w", err)
+		return "", fmt.Errorf("save results: %w", err)
 	}
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
-		return "", fmt.Errorf("save the figures: %w", err)
+		return "", fmt.Errorf("save results: %w", err)
 	}
 	path := filepath.Join(dir, r.Started.Format("2006-01-02T150405")+"-"+r.Config.Flavor+".json")
 	if err := os.WriteFile(path, append(b, '\n'), 0o644); err != nil {
-		return "", fmt.Errorf("save the figures: %w", err)
+		return "", fmt.Errorf("save results: %w", err)
 	}
 	return path, nil
 }

@@ -1,7 +1,6 @@
-// Package claims checks against real servers of both families what the pure packages under internal/mysql say about them:
-// statement texts and grants of mysql/flavor, the algebra of mysql/gtid, the texts, sums and collations of mysql/value.
+// Package server checks the assumptions of the pure packages under internal/mysql against real MySQL and MariaDB servers. It covers the statements and grants of mysql/flavor, the set operations of mysql/gtid, and the formatting, aggregation and collations of mysql/value.
 //
-// It tests nothing of Pelorus' own roles.
+// It runs no Pelorus processes.
 package claims
 
 import (
@@ -22,7 +21,7 @@ type session struct {
 	conn *client.Conn
 }
 
-// login opens a connection; the test fails if it can't.
+// login opens a connection or fails the test.
 func login(t testing.TB, s *servers.Server, user, password string) *session {
 	t.Helper()
 	conn, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: user, Password: password})
@@ -48,16 +47,16 @@ func (s *session) run(stmts ...string) {
 	}
 }
 
-// fails runs a statement that the server must refuse.
-func (s *session) fails(q string) {
+// wantError runs a statement that the server must reject.
+func (s *session) wantError(q string) {
 	s.t.Helper()
 	if _, _, err := s.conn.QueryAll(context.Background(), q); err == nil {
 		s.t.Errorf("%s: was accepted", q)
 	}
 }
 
-// all returns a result as text; NULL is nil.
-func (s *session) all(q string) (cols []string, rows [][]*string) {
+// queryAll returns a result as text; NULL is nil.
+func (s *session) queryAll(q string) (cols []string, rows [][]*string) {
 	s.t.Helper()
 	defs, values, err := s.conn.QueryAll(context.Background(), q)
 	if err != nil {
@@ -79,10 +78,10 @@ func (s *session) all(q string) (cols []string, rows [][]*string) {
 	return cols, rows
 }
 
-// row returns the first row as column name to value without NULLs; nil if there is no row.
+// row returns the first row keyed by column name, omitting NULLs. It returns nil if there are no rows.
 func (s *session) row(q string) map[string]string {
 	s.t.Helper()
-	cols, rows := s.all(q)
+	cols, rows := s.queryAll(q)
 	if len(rows) == 0 {
 		return nil
 	}
@@ -95,10 +94,10 @@ func (s *session) row(q string) map[string]string {
 	return out
 }
 
-// pairs returns a result of two columns as name to value.
+// pairs returns a two-column result as a map from name to value.
 func (s *session) pairs(q string) map[string]string {
 	s.t.Helper()
-	_, rows := s.all(q)
+	_, rows := s.queryAll(q)
 	out := map[string]string{}
 	for _, r := range rows {
 		if r[0] != nil && r[1] != nil {
@@ -111,7 +110,7 @@ func (s *session) pairs(q string) map[string]string {
 // column returns the first column, NULL as "NULL".
 func (s *session) column(q string) []string {
 	s.t.Helper()
-	_, rows := s.all(q)
+	_, rows := s.queryAll(q)
 	out := make([]string, len(rows))
 	for i, r := range rows {
 		out[i] = "NULL"
@@ -142,8 +141,8 @@ func (s *session) detect() *flavor.Flavor {
 	return f
 }
 
-// until asks again until cond holds, for ten seconds.
-func until(t testing.TB, what string, cond func() bool) {
+// waitFor polls for up to ten seconds until cond holds.
+func waitFor(t testing.TB, what string, cond func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -152,14 +151,14 @@ func until(t testing.TB, what string, cond func() bool) {
 	for !cond() {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		case <-tick.C:
 		}
 	}
 }
 
-// batch joins values into rows of an INSERT.
-func batch(table string, values []string) string {
+// insertSQL builds a multi-row INSERT statement.
+func insertSQL(table string, values []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "INSERT INTO %s VALUES ", table)
 	for i, v := range values {

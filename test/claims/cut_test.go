@@ -12,8 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// insert writes a row, in a session of its own, and delivers what its client is told.
-func insert(t *testing.T, srv *servers.Server) (id uint64, told <-chan error) {
+// insertAsync inserts a row in a new session. It returns the connection ID and a channel that receives the client's result.
+func insertAsync(t *testing.T, srv *servers.Server) (id uint64, result <-chan error) {
 	t.Helper()
 	app, done := login(t, srv, "pelorus_app", password), make(chan error, 1)
 	id = uint64(app.conn.ConnectionID())
@@ -24,41 +24,41 @@ func insert(t *testing.T, srv *servers.Server) (id uint64, told <-chan error) {
 	return id, done
 }
 
-// starved is a server whose commits wait for an acknowledgement that nobody gives.
-func starved(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor, *flavor.SemiSync) {
+// setUpWithoutAckers enables semi-sync on a server without replicas, so that commits wait for an ACK indefinitely.
+func setUpWithoutAckers(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor, *flavor.SemiSync) {
 	t.Helper()
-	dba, f := prepare(t, srv)
+	dba, f := createAccounts(t, srv)
 	dba.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT AUTO_INCREMENT PRIMARY KEY)")
-	source := semiSync(dba, f)
+	source := installSemiSync(dba, f)
 	dba.run(source.EnableSource(1)...)
 	return dba, f, source
 }
 
-func id10(id uint64) string { return strconv.FormatUint(id, 10) }
+func formatID(id uint64) string { return strconv.FormatUint(id, 10) }
 
-// TestCutAtAnyMoment cuts clients off at any moment of their commits, not only while they wait: none may be told OK.
-func TestCutAtAnyMoment(t *testing.T) {
+// TestDisconnectNeverConfirmsUnackedCommit disconnects clients at varying points of their commits, including before the wait for a semi-sync ACK. No client may receive OK.
+func TestDisconnectNeverConfirmsUnackedCommit(t *testing.T) {
 	const clients, rounds, step = 12, 60, 200 * time.Microsecond
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		dba, f, source := starved(t, srv)
+		dba, f, source := setUpWithoutAckers(t, srv)
 		for round := range rounds {
 			ok := 0
 			var results []<-chan error
 			for range clients {
-				_, told := insert(t, srv)
-				results = append(results, told)
+				_, result := insertAsync(t, srv)
+				results = append(results, result)
 			}
 			<-time.After(time.Duration(round%(rounds/2)) * step)
-			dba.run(f.CutClients([]string{"pelorus_app"})...)
-			for _, told := range results {
-				if <-told == nil {
+			dba.run(f.DisconnectClients([]string{"pelorus_app"})...)
+			for _, result := range results {
+				if <-result == nil {
 					ok++
 				}
 			}
 			if ok > 0 {
-				t.Fatalf("round %d: %d of %d clients were told OK for a commit that nobody acknowledged", round, ok, clients)
+				t.Fatalf("round %d: %d of %d clients received OK for a commit without a semi-sync ACK", round, ok, clients)
 			}
-			for _, do := range [][]string{source.DisableSource(), source.EnableSource(1)} { // or the server would be full of them
+			for _, do := range [][]string{source.DisableSource(), source.EnableSource(1)} { // release the waiting sessions
 				dba.run(do...)
 			}
 			dba.run(f.AdmitClients()...)
@@ -66,18 +66,17 @@ func TestCutAtAnyMoment(t *testing.T) {
 	})
 }
 
-// TestKillOne: of commits that are written together one session waits for the acknowledgement of all. Whoever's session is ended, the clients of
-// the others are told nothing before it comes.
-func TestKillOne(t *testing.T) {
+// TestKillGroupCommitLeader kills the session that waits for the semi-sync ACK on behalf of a commit group. The other clients must receive no response before the ACK arrives.
+func TestKillGroupCommitLeader(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		dba, f, _ := starved(t, srv)
-		told := map[uint64]<-chan error{}
+		dba, f, _ := setUpWithoutAckers(t, srv)
+		results := map[uint64]<-chan error{}
 		waiting := func(n int) (leader uint64) {
-			until(t, "commits to wait", func() bool {
+			waitFor(t, "commits to wait", func() bool {
 				states := dba.pairs(f.StatesQuery())
 				stuck := 0
-				for id := range told {
-					if state := states[id10(id)]; f.IsStuckCommit(state) {
+				for id := range results {
+					if state := states[formatID(id)]; f.IsStuckCommit(state) {
 						stuck++
 						if f.AwaitsAck(state) {
 							leader = id
@@ -88,35 +87,35 @@ func TestKillOne(t *testing.T) {
 			})
 			return leader
 		}
-		first, done := insert(t, srv)
-		told[first] = done
+		first, done := insertAsync(t, srv)
+		results[first] = done
 		waiting(1)
 		for range 5 {
-			id, done := insert(t, srv)
-			told[id] = done
+			id, done := insertAsync(t, srv)
+			results[id] = done
 		}
-		leader := waiting(len(told))
+		leader := waiting(len(results))
 		dba.run(f.KillQuery(leader))
 		dba.run(f.Kill(leader))
-		if err := <-told[leader]; err == nil {
-			t.Error("the client whose session was ended was told OK")
+		if err := <-results[leader]; err == nil {
+			t.Error("the client of the killed session received OK")
 		}
-		delete(told, leader)
+		delete(results, leader)
 		<-time.After(200 * time.Millisecond)
-		for id, done := range told {
+		for id, done := range results {
 			select {
 			case err := <-done:
-				t.Errorf("the client of session %d was told %v when another session was ended", id, err)
+				t.Errorf("the client of session %d received %v when another session was killed", id, err)
 			default:
 			}
 		}
 	})
 }
 
-// TestKillEnds: what ends a session ends what it does, or waits for.
-func TestKillEnds(t *testing.T) {
+// TestKillInterruptsStatement checks that the flavor's kill statements interrupt both running statements and lock waits.
+func TestKillInterruptsStatement(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		_, f := prepare(t, srv)
+		_, f := createAccounts(t, srv)
 		dba := root(t, srv)
 		dba.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY, v INT)", "INSERT INTO my_shop.t VALUES (1, 1)")
 		holder := root(t, srv)
@@ -129,14 +128,14 @@ func TestKillEnds(t *testing.T) {
 					_, _, err := s.conn.QueryAll(context.Background(), q)
 					done <- err
 				}()
-				until(t, q+" to run", func() bool {
-					return slices.Contains(dba.column("SELECT INFO FROM information_schema.PROCESSLIST WHERE ID="+id10(id)), q)
+				waitFor(t, q+" to run", func() bool {
+					return slices.Contains(dba.column("SELECT INFO FROM information_schema.PROCESSLIST WHERE ID="+formatID(id)), q)
 				})
 				dba.run(kill(id))
 				select {
 				case <-done:
 				case <-time.After(time.Minute):
-					t.Fatalf("%s goes on after %s", q, strings.TrimSuffix(kill(id), id10(id)))
+					t.Fatalf("%s is still running after %s", q, strings.TrimSuffix(kill(id), formatID(id)))
 				}
 			}
 		}

@@ -7,14 +7,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestFenceStuckCommits holds that a server full of commits that wait for an acknowledgement becomes read-only by the flavor's
-// sequence, and that no client is told OK for one of them.
+// TestFenceStuckCommits checks that the flavor's fence sequence makes a server read-only while commits are waiting for a semi-sync ACK. No client may receive OK for those commits.
 func TestFenceStuckCommits(t *testing.T) {
 	const clients = 5
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		dba, f := prepare(t, srv)
+		dba, f := createAccounts(t, srv)
 		dba.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT AUTO_INCREMENT PRIMARY KEY)")
-		sync := semiSync(dba, f)
+		sync := installSemiSync(dba, f)
 		dba.run(sync.EnableSource(1)...)
 		results := make(chan error, clients)
 		for range clients {
@@ -24,9 +23,9 @@ func TestFenceStuckCommits(t *testing.T) {
 				results <- err
 			}()
 		}
-		until(t, "all commits wait", func() bool {
+		waitFor(t, "all commits wait", func() bool {
 			stuck := 0
-			cols, rows := dba.all("SHOW PROCESSLIST")
+			cols, rows := dba.queryAll("SHOW PROCESSLIST")
 			for _, r := range rows {
 				for i, c := range cols {
 					if c == "State" && r[i] != nil && f.IsStuckCommit(*r[i]) {
@@ -58,7 +57,7 @@ func TestFenceStuckCommits(t *testing.T) {
 		}
 		for range clients {
 			if err := <-results; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+				t.Error("a client received OK for a commit without a semi-sync ACK")
 			}
 		}
 		st := f.ParseState(root(t, srv).row(f.StateQuery()))

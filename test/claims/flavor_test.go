@@ -20,8 +20,8 @@ var accounts = []flavor.Account{
 	{User: "pelorus_stream", Password: password, Role: flavor.RoleStream},
 }
 
-// prepare gives a fresh server the accounts, off the binary log, and returns the administrator's session.
-func prepare(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor) {
+// createAccounts creates the Pelorus accounts on a new server without writing to the binlog. It returns a DBA session.
+func createAccounts(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor) {
 	t.Helper()
 	s := root(t, srv)
 	f := s.detect()
@@ -35,8 +35,8 @@ func prepare(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor) {
 	return login(t, srv, "pelorus_dba", password), f
 }
 
-// semiSync installs what is missing and returns the family.
-func semiSync(s *session, f *flavor.Flavor) *flavor.SemiSync {
+// installSemiSync installs any missing semi-sync plugins and returns the variant that the server uses.
+func installSemiSync(s *session, f *flavor.Flavor) *flavor.SemiSync {
 	s.t.Helper()
 	for _, st := range f.InstallSemiSync(nil) {
 		s.run(st.SQL)
@@ -52,9 +52,9 @@ func position(s *session, f *flavor.Flavor) gtid.Position {
 	s.t.Helper()
 	st := f.ParseState(s.row(f.StateQuery()))
 	if st.Executed == nil {
-		s.t.Fatal("the server tells no position")
+		s.t.Fatal("the server reports no GTID position")
 	}
-	p, err := gtid.Parse(f.Family(), *st.Executed)
+	p, err := gtid.Parse(f.Kind(), *st.Executed)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -66,35 +66,34 @@ func (s *session) replica(f *flavor.Flavor) flavor.ReplicaStatus {
 	return f.ParseReplicaStatus(s.row(f.ReplicaStatusQuery()))
 }
 
-// follow makes s, whose replication is stopped, a replica of the server.
-func follow(s *session, f *flavor.Flavor, source *servers.Server) {
+// replicateFrom makes s a replica of source. Replication on s must be stopped.
+func replicateFrom(s *session, f *flavor.Flavor, source *servers.Server) {
 	s.t.Helper()
 	s.run(f.ChangeSource(flavor.Source{Host: "127.0.0.1", Port: source.Port, User: "pelorus_repl", Password: password}))
 	s.run(f.StartReplication())
-	until(s.t, "replication runs", func() bool {
+	waitFor(s.t, "replication runs", func() bool {
 		st := s.replica(f)
 		return st.Receiver != nil && *st.Receiver == "Yes" && st.Applier != nil && *st.Applier == "Yes"
 	})
 }
 
-// TestReparent walks a pair of servers through replication, semi-sync, fencing, promotion and the way back, with the
-// administrator's account of Pelorus and nothing but texts of the flavor.
+// TestReparent takes two servers through replication, semi-sync, fencing, promotion and replication in the opposite direction. It uses only the Pelorus DBA account and statements from package flavor.
 func TestReparent(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			first := servers.StartWith(t, family, servers.Options{ServerID: 11})
-			second := servers.StartWith(t, family, servers.Options{ServerID: 12})
-			a, f := prepare(t, first)
-			b, _ := prepare(t, second)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			first := servers.StartWith(t, flavorKind, servers.Options{ServerID: 11})
+			second := servers.StartWith(t, flavorKind, servers.Options{ServerID: 12})
+			a, f := createAccounts(t, first)
+			b, _ := createAccounts(t, second)
 			if p := position(a, f); !p.Empty() {
-				t.Errorf("accounts made the position %v", p)
+				t.Errorf("creating accounts advanced the GTID position to %v", p)
 			}
-			syncA, syncB := semiSync(a, f), semiSync(b, f)
+			syncA, syncB := installSemiSync(a, f), installSemiSync(b, f)
 			b.run(f.ReadOnly()...)
 			b.run(syncB.SetReplica(true)...)
-			follow(b, f, first)
+			replicateFrom(b, f, first)
 			a.run(syncA.EnableSource(1)...)
-			until(t, "an acker is connected", func() bool {
+			waitFor(t, "an acker is connected", func() bool {
 				return syncA.ParseSemiSync(a.pairs(f.SemiSyncVariablesQuery()), a.pairs(f.SemiSyncStatusQuery())).HasAckers(1).IsTrue()
 			})
 			checkSemiSync(t, a, b, f, syncA, syncB)
@@ -108,19 +107,19 @@ func TestReparent(t *testing.T) {
 			}
 			fence(t, first, a, f)
 			b.run(f.StopReceiver())
-			b.run(f.StopReplication(), f.ForgetSource())
+			b.run(f.StopReplication(), f.ResetReplica())
 			if b.row(f.ReplicaStatusQuery()) != nil {
 				t.Error("a promoted server still has a source")
 			}
-			b.run(f.Open()...)
+			b.run(f.Unfence()...)
 			app := login(t, second, "pelorus_app", password)
 			app.run("INSERT INTO my_shop.t VALUES (2)")
 			a.run(syncA.DisableSource()...)
 			a.run(f.BecomeReplica()...)
-			follow(a, f, second)
+			replicateFrom(a, f, second)
 			checkCaughtUp(t, b, a, f)
 			if got := a.value("SELECT COUNT(*) FROM my_shop.t"); got != "2" {
-				t.Errorf("%s rows after the way back", got)
+				t.Errorf("%s rows after the old primary became a replica", got)
 			}
 		})
 	}
@@ -141,7 +140,7 @@ func checkSemiSync(t *testing.T, a, b *session, f *flavor.Flavor, syncA, syncB *
 func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	t.Helper()
 	want := position(source, f)
-	if reached, err := f.Waited(replica.value(f.WaitPosition(want.String(), 10*time.Second))); err != nil || !reached {
+	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(want.String(), 10*time.Second))); err != nil || !reached {
 		t.Errorf("position %v is not reached: %v", want, err)
 	}
 	got := position(replica, f)
@@ -150,11 +149,11 @@ func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	}
 	beyond := want
 	if set, ok := want.Set(); ok {
-		beyond = gtid.OfSet(set.Add(set.SIDs()[0], set.Last(set.SIDs()[0])+5))
+		beyond = gtid.FromSet(set.Add(set.SIDs()[0], set.Last(set.SIDs()[0])+5))
 	} else if list, ok := want.Domains(); ok {
-		beyond = gtid.OfDomains(list.Add(gtid.Triple{Domain: list[0].Domain, Server: 99, Seq: list[0].Seq + 5}))
+		beyond = gtid.FromDomains(list.Add(gtid.Triple{Domain: list[0].Domain, Server: 99, Seq: list[0].Seq + 5}))
 	}
-	if reached, err := f.Waited(replica.value(f.WaitPosition(beyond.String(), 10*time.Millisecond))); err != nil || reached {
+	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(beyond.String(), 10*time.Millisecond))); err != nil || reached {
 		t.Errorf("position %v: reached %v, %v", beyond, reached, err)
 	}
 	st := replica.replica(f)
@@ -163,7 +162,7 @@ func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	}
 }
 
-// fence cuts off a client with an open transaction by the flavor's sequence, whose first statement may block.
+// fence runs the flavor's fence sequence against a client with an open transaction. The first statement of the sequence may block.
 func fence(t *testing.T, srv *servers.Server, dba *session, f *flavor.Flavor) {
 	t.Helper()
 	app := login(t, srv, "pelorus_app", password)
@@ -172,23 +171,23 @@ func fence(t *testing.T, srv *servers.Server, dba *session, f *flavor.Flavor) {
 	for _, st := range f.Fence([]string{"pelorus_app"}, nil, false) {
 		conns[st.Conn].run(st.SQL)
 	}
-	app.fails("COMMIT")
+	app.wantError("COMMIT")
 	st := f.ParseState(dba.row(f.StateQuery()))
 	if st.ReadOnly == nil || !*st.ReadOnly || f.Has(flavor.OfflineMode) && !*st.OfflineMode || f.Has(flavor.SuperReadOnly) && !*st.SuperReadOnly {
 		t.Errorf("after the fence: %+v", st)
 	}
-	until(t, "no session of the application", func() bool { return len(dba.column(f.SessionsQuery([]string{"pelorus_app"}))) == 0 })
+	waitFor(t, "no session of the application", func() bool { return len(dba.column(f.SessionsQuery([]string{"pelorus_app"}))) == 0 })
 	dba.run(f.AdmitClients()...)
-	login(t, srv, "pelorus_app", password).fails("INSERT INTO my_shop.t VALUES (10)")
+	login(t, srv, "pelorus_app", password).wantError("INSERT INTO my_shop.t VALUES (10)")
 	if got := dba.value("SELECT COUNT(*) FROM my_shop.t"); got != "1" {
 		t.Errorf("%s rows after the fence", got)
 	}
 }
 
-// TestGrants holds what each account may do, and that it may no more.
+// TestGrants checks that each account has the privileges it needs and no others.
 func TestGrants(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		dba, f := prepare(t, srv)
+		dba, f := createAccounts(t, srv)
 		dba.run("CREATE DATABASE my_shop", "CREATE DATABASE myxshop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY)", "SET GLOBAL log_bin_trust_function_creators=ON")
 		app := login(t, srv, "pelorus_app", password)
 		app.run("USE my_shop", "INSERT INTO t VALUES (1)", "CREATE TABLE u (a INT)", "ALTER TABLE u ADD b INT", "CREATE INDEX i ON u (b)",
@@ -200,7 +199,7 @@ func TestGrants(t *testing.T) {
 			"SET GLOBAL read_only=ON", "CREATE USER x", "GRANT SELECT ON my_shop.* TO root@localhost", "SELECT * FROM mysql.user", "SHUTDOWN", "FLUSH TABLES",
 			"SET GLOBAL max_connections=5", f.StopReplication(), "SELECT 1 INTO OUTFILE '/tmp/pelorus-never'",
 		} {
-			app.fails(q)
+			app.wantError(q)
 		}
 		for user, queries := range map[string][]string{
 			"pelorus_repl":   {"SELECT * FROM my_shop.t", "CREATE TABLE my_shop.y (a INT)", "SET GLOBAL read_only=OFF"},
@@ -208,7 +207,7 @@ func TestGrants(t *testing.T) {
 		} {
 			s := login(t, srv, user, password)
 			for _, q := range queries {
-				s.fails(q)
+				s.wantError(q)
 			}
 		}
 		stream := login(t, srv, "pelorus_stream", password)
@@ -222,29 +221,29 @@ func TestGrants(t *testing.T) {
 	})
 }
 
-// TestOptions starts a server with the options that the flavor names, so that a name that does not exist is found.
+// TestOptions starts a server with the flavor's options to detect invalid option names.
 func TestOptions(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			probe, _, err := flavor.Detect(versionText(family, servers.Start(t, family).Version))
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			probe, _, err := flavor.Detect(versionText(flavorKind, servers.Start(t, flavorKind).Version))
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, asReplica := range []bool{false, true} {
 				extra := append(probe.ReplicationOptions(2), probe.FencedStart(asReplica)...)
-				srv := servers.StartWith(t, family, servers.Options{Extra: extra})
+				srv := servers.StartWith(t, flavorKind, servers.Options{Extra: extra})
 				st := probe.ParseState(root(t, srv).row(probe.StateQuery()))
 				if st.ReadOnly == nil || !*st.ReadOnly {
-					t.Errorf("started fenced, and is not read-only: %+v", st)
+					t.Errorf("server started fenced but is not read-only: %+v", st)
 				}
 			}
 		})
 	}
 }
 
-// versionText is a version as SELECT VERSION() has it.
-func versionText(family, version string) string {
-	if family == servers.MariaDB && !strings.Contains(version, "MariaDB") {
+// versionText formats a version as SELECT VERSION() would.
+func versionText(flavorKind, version string) string {
+	if flavorKind == servers.MariaDB && !strings.Contains(version, "MariaDB") {
 		return version + "-MariaDB"
 	}
 	return version

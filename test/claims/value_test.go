@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// seed makes the random values of these tests; change it to look elsewhere.
+// seed determines the random values in these tests. Change it to test other values.
 const seed = 20260102
 
 func TestValuesAndSets(t *testing.T) {
@@ -27,13 +27,13 @@ func TestValuesAndSets(t *testing.T) {
 		t.Run("order", func(t *testing.T) { testOrder(t, s) })
 		t.Run("quoting", func(t *testing.T) { testQuoting(t, s) })
 		t.Run("collations", func(t *testing.T) { testCollations(t, s) })
-		if srv.Family == servers.MySQL {
+		if srv.Flavor == servers.MySQL {
 			t.Run("sets", func(t *testing.T) { testSets(t, s) })
 		}
 	})
 }
 
-// testDoubles prints random doubles by both. The servers' last digit may differ by one as long as it is the same double.
+// testDoubles compares how Pelorus and the server format random doubles. The last digit may differ by one if both strings represent the same double.
 func testDoubles(t *testing.T, s *session) {
 	s.run("CREATE TABLE dd (id INT AUTO_INCREMENT PRIMARY KEY, x DOUBLE)")
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -52,7 +52,7 @@ func testDoubles(t *testing.T, s *session) {
 	for i, n := range nums {
 		texts[i] = "NULL, " + strconv.FormatFloat(n, 'e', -1, 64)
 	}
-	s.run(batch("dd", texts))
+	s.run(insertSQL("dd", texts))
 	other := 0
 	for i, want := range s.column("SELECT x FROM dd ORDER BY id") {
 		got := string(value.AppendDouble(nil, nums[i], 31))
@@ -65,11 +65,11 @@ func testDoubles(t *testing.T, s *session) {
 		}
 	}
 	if other > len(nums)/50 {
-		t.Errorf("%d of %d doubles end in another digit", other, len(nums))
+		t.Errorf("%d of %d doubles differ in the last digit", other, len(nums))
 	}
 }
 
-// testSums puts together SUM and AVG of parts, as of shards, and compares with the server's over all.
+// testSums merges partial SUM and AVG results, as if from shards, and compares them with the server's result for all rows.
 func testSums(t *testing.T, s *session) {
 	r := rand.New(rand.NewPCG(seed, 2))
 	for i, typ := range []string{"INT", "BIGINT UNSIGNED", "DECIMAL(12,2)", "DECIMAL(65,30)", "DECIMAL(30,0)"} {
@@ -86,11 +86,11 @@ func testSums(t *testing.T, s *session) {
 			}
 			rows = append(rows, fmt.Sprintf("%d, %s", r.IntN(4), x))
 		}
-		s.run(batch(table, rows))
+		s.run(insertSQL(table, rows))
 		want := s.row("SELECT SUM(x) AS s, AVG(x) AS a FROM " + table)
 		var sum value.Sum
 		var avg value.Avg
-		_, parts := s.all("SELECT SUM(x), COUNT(x) FROM " + table + " GROUP BY part UNION ALL SELECT NULL, 0")
+		_, parts := s.queryAll("SELECT SUM(x), COUNT(x) FROM " + table + " GROUP BY part UNION ALL SELECT NULL, 0")
 		for _, p := range parts {
 			var part []byte
 			if p[0] != nil {
@@ -104,10 +104,10 @@ func testSums(t *testing.T, s *session) {
 			}
 		}
 		if got, ok, err := sum.Append(nil, decimals(want["s"])); string(got) != want["s"] || !ok || err != nil {
-			t.Errorf("%s: sum %s, %v; the server says %s", typ, got, err, want["s"])
+			t.Errorf("%s: sum %s, %v; the server returns %s", typ, got, err, want["s"])
 		}
 		if got, ok, err := avg.Append(nil, decimals(want["a"])); string(got) != want["a"] || !ok || err != nil {
-			t.Errorf("%s: average %s, %v; the server says %s", typ, got, err, want["a"])
+			t.Errorf("%s: average %s, %v; the server returns %s", typ, got, err, want["a"])
 		}
 	}
 }
@@ -117,13 +117,13 @@ func decimals(text string) int {
 	return len(frac)
 }
 
-// testOrder sorts random values by both.
+// testOrder compares how Pelorus and the server sort random values.
 func testOrder(t *testing.T, s *session) {
 	r := rand.New(rand.NewPCG(seed, 3))
 	for i, c := range []struct {
-		typ  string
-		code byte
-		draw func() string
+		typ      string
+		code     byte
+		generate func() string
 	}{
 		{"BIGINT", 8, func() string { return strconv.FormatInt(int64(r.Uint64())>>r.IntN(64), 10) }},
 		{"DECIMAL(40,10)", 246, func() string { return fmt.Sprintf("%d.%d", r.IntN(41)-20, r.IntN(1000)) }},
@@ -141,9 +141,9 @@ func testOrder(t *testing.T, s *session) {
 		s.run("CREATE TABLE " + table + " (x " + c.typ + ")")
 		rows := []string{"NULL"}
 		for range 150 {
-			rows = append(rows, c.draw())
+			rows = append(rows, c.generate())
 		}
-		s.run(batch(table, rows))
+		s.run(insertSQL(table, rows))
 		want := s.column("SELECT x FROM " + table + " ORDER BY x")
 		got := slices.Clone(want)
 		r.Shuffle(len(got), func(i, j int) { got[i], got[j] = got[j], got[i] })
@@ -182,15 +182,15 @@ func testQuoting(t *testing.T, s *session) {
 	s.run("CREATE TABLE " + value.Ident("a`b c") + " (x INT)")
 }
 
-// testCollations compares the table with the server's own. A newer server may have more.
+// testCollations compares the built-in collation table with the server's. A newer server may have additional collations.
 func testCollations(t *testing.T, s *session) {
-	family := s.detect().Family()
+	flavor := s.detect().Kind()
 	query := "SELECT id, collation_name, character_set_name, IF(pad_attribute='NO PAD', 1, 0) FROM information_schema.COLLATIONS"
-	if family == gtid.MariaDB {
+	if flavor == gtid.MariaDB {
 		query = "SELECT id, full_collation_name, character_set_name, full_collation_name LIKE '%nopad%' OR id = 63" +
 			" FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY"
 	}
-	_, rows := s.all(query)
+	_, rows := s.queryAll(query)
 	if len(rows) < 250 {
 		t.Fatalf("the server has %d collations", len(rows))
 	}
@@ -199,17 +199,17 @@ func testCollations(t *testing.T, s *session) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c, ok := value.CollationByID(family, uint16(id))
+		c, ok := value.CollationByID(flavor, uint16(id))
 		if !ok || c.Name != *r[1] || c.Charset != *r[2] || c.PadSpace != (*r[3] == "0") {
 			t.Errorf("the server's %d is %s of %s, no pad %s; the table has %+v", id, *r[1], *r[2], *r[3], c)
 		}
 	}
 }
 
-// testSets compares the algebra with GTID_SUBTRACT and GTID_SUBSET.
+// testSets compares GTID set operations with GTID_SUBTRACT and GTID_SUBSET.
 func testSets(t *testing.T, s *session) {
 	r := rand.New(rand.NewPCG(seed, 4))
-	draw := func() string {
+	generate := func() string {
 		var parts []string
 		for range r.IntN(4) {
 			p := fmt.Sprintf("0000000%d-71ca-11e1-9e33-c80aa9429562", r.IntN(3))
@@ -225,7 +225,7 @@ func testSets(t *testing.T, s *session) {
 		return strings.Join(parts, ",")
 	}
 	for range 150 {
-		a, b := draw(), draw()
+		a, b := generate(), generate()
 		x, err := gtid.ParseSet(a)
 		if err != nil {
 			t.Fatal(err)
@@ -237,13 +237,13 @@ func testSets(t *testing.T, s *session) {
 		row := s.row(fmt.Sprintf("SELECT GTID_SUBTRACT('%s','%s') AS minus, GTID_SUBTRACT('%s','') AS self, GTID_SUBSET('%s','%s') AS subset", a, b, a, a, b))
 		oneLine := func(s string) string { return strings.ReplaceAll(s, "\n", "") }
 		if got := x.Subtract(y).String(); got != oneLine(row["minus"]) {
-			t.Errorf("%s minus %s: %s, the server says %s", a, b, got, row["minus"])
+			t.Errorf("%s minus %s: %s, the server returns %s", a, b, got, row["minus"])
 		}
 		if got := x.String(); got != oneLine(row["self"]) {
-			t.Errorf("%s: %s, the server says %s", a, got, row["self"])
+			t.Errorf("%s: %s, the server returns %s", a, got, row["self"])
 		}
 		if y.Contains(x) != (row["subset"] == "1") {
-			t.Errorf("%s in %s: the server says %s", a, b, row["subset"])
+			t.Errorf("%s in %s: the server returns %s", a, b, row["subset"])
 		}
 	}
 }

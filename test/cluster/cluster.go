@@ -1,8 +1,6 @@
-// Package cluster gives tests a whole cluster: `pelorus up` with real servers, every role a process of its own, in a temporary directory, on
-// ports of its own, ended and removed when the test ends. It builds the program once per test binary, or takes the one that
-// PELORUS_BIN names.
+// Package cluster starts a complete cluster for a test with `pelorus up`. The cluster has real servers, one process per role, a temporary directory and its own ports. It is stopped and removed when the test ends. The pelorus binary is built once per test binary, unless PELORUS_BIN names one.
 //
-// It goes through the command line only, as an operator would: a test that needs more of a role imports that role's package.
+// The package uses only the command line, as an operator would. A test that needs a role's internals imports that role's package.
 package cluster
 
 import (
@@ -29,59 +27,59 @@ import (
 )
 
 const (
-	// upTime bounds a start on a busy machine without templates of data directories; the design's aim is 20 s.
-	upTime = 3 * time.Minute
-	// commandTime bounds every other command, waitTime each wait for something that must happen at some time.
-	commandTime = time.Minute
-	waitTime    = 3 * time.Minute
-	pollStep    = 50 * time.Millisecond
+	// upTimeout limits startup on a busy machine without data directory templates. The design target is 20 s.
+	upTimeout = 3 * time.Minute
+	// commandTimeout limits every other command, and waitTimeout limits WaitFor.
+	commandTimeout = time.Minute
+	waitTimeout    = 3 * time.Minute
+	pollInterval   = 50 * time.Millisecond
 )
 
-// Options say what cluster a test wants. The zero value is what `pelorus up` makes without arguments, on MariaDB.
+// Options configures a cluster. The zero value gives the default cluster of `pelorus up`, on MariaDB.
 type Options struct {
-	// Family is servers.MySQL or servers.MariaDB (unless set).
-	Family string
-	// Config is the text of a configuration file; it wins over what follows.
+	// Flavor is servers.MySQL or servers.MariaDB (the default).
+	Flavor string
+	// Config is the content of a configuration file. It takes precedence over Args.
 	Config string
-	// Args are further arguments of `up`, such as "--shards=-".
+	// Args are additional arguments for `up`, such as "--shards=-".
 	Args []string
-	// Bin is the program that starts it, that of an earlier release; everything after that is asked of this tree's.
+	// Bin is the binary of an earlier release with which to start the cluster. Later commands use the binary built from this tree.
 	Bin string
 }
 
 // Cluster is a running cluster.
 type Cluster struct {
 	t testing.TB
-	// Bin is the program, Dir the cluster's directory, Family that of its servers.
-	Bin, Dir, Family string
-	// Gateway and Control are HOST:PORT of the first of each.
+	// Bin is the pelorus binary, Dir is the cluster directory, and Flavor is the server flavor.
+	Bin, Dir, Flavor string
+	// Gateway and Control are the HOST:PORT addresses of the first gateway and the first control node.
 	Gateway, Control string
-	// UpTook is how long the last Up took.
-	UpTook time.Duration
+	// UpDuration is how long the last Up took.
+	UpDuration time.Duration
 
 	args []string
 }
 
-// builder builds the program once.
+// builder builds the pelorus binary once.
 type builder struct {
 	once sync.Once
 	path string
 	err  error
 }
 
-var program builder
+var sharedBuilder builder
 
-// Binary is the path of the pelorus program.
+// Binary returns the path of the pelorus binary.
 func Binary(t testing.TB) string {
 	t.Helper()
 	if p := os.Getenv("PELORUS_BIN"); p != "" {
 		return p
 	}
-	program.once.Do(program.build)
-	if program.err != nil {
-		t.Fatal(program.err)
+	sharedBuilder.once.Do(sharedBuilder.build)
+	if sharedBuilder.err != nil {
+		t.Fatal(sharedBuilder.err)
 	}
-	return program.path
+	return sharedBuilder.path
 }
 
 func (b *builder) build() {
@@ -90,7 +88,7 @@ func (b *builder) build() {
 		b.err = fmt.Errorf("find the module's directory: %w", err)
 		return
 	}
-	// One place per checkout: the linker's work is shared by all test binaries, and nothing is left behind but one file.
+	// Use one path per checkout, so that all test binaries share the link step and only one file is left behind.
 	b.path = filepath.Join(strings.TrimSpace(string(root)), "bin", "pelorus-test")
 	cmd := exec.Command("go", "build", "-o", b.path, "./cmd/pelorus")
 	cmd.Dir = strings.TrimSpace(string(root))
@@ -102,11 +100,11 @@ func (b *builder) build() {
 // Start starts a cluster and waits until it is ready.
 func Start(t testing.TB, o Options) *Cluster {
 	t.Helper()
-	if o.Family == "" {
-		o.Family = servers.MariaDB
+	if o.Flavor == "" {
+		o.Flavor = servers.MariaDB
 	}
-	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Family: o.Family}
-	c.args = []string{"up", "--detach", "--dir", c.Dir, "--flavor", o.Family, "--mysqld", servers.Binary(t, o.Family), "--gateway-port", "0", "--control-port", "0"}
+	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor}
+	c.args = []string{"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", servers.Binary(t, o.Flavor), "--gateway-port", "0", "--control-port", "0"}
 	if o.Config != "" {
 		file := filepath.Join(t.TempDir(), "cluster.yaml")
 		if err := os.WriteFile(file, []byte(o.Config), 0o600); err != nil {
@@ -119,7 +117,7 @@ func Start(t testing.TB, o Options) *Cluster {
 		if t.Failed() {
 			c.showLogs()
 		}
-		if out, err := c.command(commandTime, "down", "--dir", c.Dir); err != nil {
+		if out, err := c.command(commandTimeout, "down", "--dir", c.Dir); err != nil {
 			t.Errorf("down: %v\n%s", err, out)
 		}
 		if left := c.Running(); len(left) > 0 {
@@ -127,22 +125,22 @@ func Start(t testing.TB, o Options) *Cluster {
 		}
 	})
 	if o.Bin != "" {
-		this := c.Bin
+		currentBin := c.Bin
 		c.Bin = o.Bin
-		defer func() { c.Bin = this }()
+		defer func() { c.Bin = currentBin }()
 	}
 	c.up(c.args...)
 	return c
 }
 
-// For is the same cluster for a subtest, so that what fails there ends the subtest and not its parent's goroutine.
+// For returns a copy of c bound to a subtest, so that failures end the subtest instead of its parent.
 func (c *Cluster) For(t testing.TB) *Cluster {
 	sub := *c
 	sub.t = t
 	return &sub
 }
 
-// Up starts what does not run.
+// Up starts all processes that are not running.
 func (c *Cluster) Up() {
 	c.t.Helper()
 	c.up("up", "--detach", "--dir", c.Dir)
@@ -151,23 +149,23 @@ func (c *Cluster) Up() {
 func (c *Cluster) up(args ...string) {
 	c.t.Helper()
 	began := time.Now()
-	if out, err := c.command(upTime, args...); err != nil {
+	if out, err := c.command(upTimeout, args...); err != nil {
 		c.t.Fatalf("up: %v\n%s", err, out)
 	}
-	c.UpTook = time.Since(began)
-	c.learn()
+	c.UpDuration = time.Since(began)
+	c.discoverAddrs()
 }
 
-// Attach is the cluster in a directory that a test has started by itself, and ends by itself.
-func Attach(t testing.TB, bin, dir, family string) *Cluster {
+// Attach returns the existing cluster in dir. The caller is responsible for starting and stopping it.
+func Attach(t testing.TB, bin, dir, flavor string) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, Bin: bin, Dir: dir, Family: family}
-	c.learn()
+	c := &Cluster{t: t, Bin: bin, Dir: dir, Flavor: flavor}
+	c.discoverAddrs()
 	return c
 }
 
-// learn finds out where the gateway and control are.
-func (c *Cluster) learn() {
+// discoverAddrs looks up the gateway and control addresses.
+func (c *Cluster) discoverAddrs() {
 	c.t.Helper()
 	c.Gateway, c.Control = "", ""
 	for _, p := range c.Processes() {
@@ -181,21 +179,21 @@ func (c *Cluster) learn() {
 	}
 }
 
-// Down ends all processes; the data stays.
+// Down stops all processes and keeps the data.
 func (c *Cluster) Down() {
 	c.t.Helper()
-	if out, err := c.command(commandTime, "down", "--dir", c.Dir); err != nil {
+	if out, err := c.command(commandTimeout, "down", "--dir", c.Dir); err != nil {
 		c.t.Fatalf("down: %v\n%s", err, out)
 	}
 }
 
-// Pelorus runs a command of the program against this cluster and returns its output; a failure ends the test.
+// Pelorus runs a pelorus command against the cluster and returns its output. An error fails the test.
 func (c *Cluster) Pelorus(args ...string) string {
 	c.t.Helper()
-	return c.PelorusWithin(commandTime, args...)
+	return c.PelorusWithin(commandTimeout, args...)
 }
 
-// PelorusWithin is Pelorus for a command that may take longer.
+// PelorusWithin is like Pelorus with a custom timeout.
 func (c *Cluster) PelorusWithin(limit time.Duration, args ...string) string {
 	c.t.Helper()
 	out, err := c.command(limit, args...)
@@ -205,11 +203,11 @@ func (c *Cluster) PelorusWithin(limit time.Duration, args ...string) string {
 	return out
 }
 
-// Try is Pelorus for commands that may fail.
-func (c *Cluster) Try(args ...string) (string, error) { return c.command(commandTime, args...) }
+// Try is like Pelorus but returns the error.
+func (c *Cluster) Try(args ...string) (string, error) { return c.command(commandTimeout, args...) }
 
 func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
-	// Not the test's context: `down` runs when that has ended.
+	// Do not use the test's context: `down` runs after it is canceled.
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
@@ -222,7 +220,7 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-// Processes are what `local ps` says.
+// Processes returns the processes listed by `local ps`.
 func (c *Cluster) Processes() []devcluster.Process {
 	c.t.Helper()
 	var list []devcluster.Process
@@ -232,7 +230,7 @@ func (c *Cluster) Processes() []devcluster.Process {
 	return list
 }
 
-// Running are the names and pids of the processes that run.
+// Running returns the PIDs of the running processes by name.
 func (c *Cluster) Running() map[string]int {
 	out := map[string]int{}
 	list, err := devcluster.List(context.Background(), c.Dir)
@@ -250,13 +248,12 @@ func (c *Cluster) Running() map[string]int {
 	return out
 }
 
-// Kill sends SIGKILL to a process by its name in `local ps` and waits until it is gone with all of its threads: until then its connections
-// take what is sent.
+// Kill sends SIGKILL to the process with the given name in `local ps`. It waits until all threads have exited, because the process's sockets accept data until then.
 func (c *Cluster) Kill(name string) {
 	c.t.Helper()
 	pid, ok := c.Running()[name]
 	if !ok {
-		c.t.Fatalf("%s does not run", name)
+		c.t.Fatalf("%s is not running", name)
 	}
 	p, err := mysqld.ProcessOf(pid)
 	if err == nil {
@@ -265,20 +262,20 @@ func (c *Cluster) Kill(name string) {
 	if err != nil {
 		c.t.Fatalf("kill %s: %v", name, err)
 	}
-	c.WaitFor("the end of "+name, func() error {
+	c.WaitFor("the exit of "+name, func() error {
 		if p.Alive() {
-			return errors.New("a part of it still runs")
+			return errors.New("some of its threads are still running")
 		}
 		return nil
 	})
 }
 
-// WaitFor waits until cond returns nil, at most three minutes.
+// WaitFor waits up to three minutes for cond to return nil.
 func (c *Cluster) WaitFor(what string, cond func() error) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), waitTime)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	t := time.NewTicker(pollStep)
+	t := time.NewTicker(pollInterval)
 	defer t.Stop()
 	for {
 		err := cond()
@@ -293,7 +290,7 @@ func (c *Cluster) WaitFor(what string, cond func() error) {
 	}
 }
 
-// DB is a pool of connections through the gateway as root, with a keyspace ("" for none). It is closed when the test ends.
+// DB returns a pool of root connections to the gateway. The keyspace may be empty. The pool is closed when the test ends.
 func (c *Cluster) DB(keyspace string) *sql.DB {
 	c.t.Helper()
 	cfg := mysql.NewConfig()
@@ -307,7 +304,7 @@ func (c *Cluster) DB(keyspace string) *sql.DB {
 	return db
 }
 
-// showLogs puts the ends of all logs into the output of a failed test.
+// showLogs writes the tail of each log file to the output of a failed test.
 func (c *Cluster) showLogs() {
 	const lines = 15
 	logs, err := filepath.Glob(filepath.Join(c.Dir, "logs", "*.log"))
@@ -320,16 +317,16 @@ func (c *Cluster) showLogs() {
 			continue
 		}
 		all := strings.Split(strings.TrimSpace(string(b)), "\n")
-		fmt.Fprintf(c.t.Output(), "the end of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-lines):], "\n"))
+		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-lines):], "\n"))
 	}
 }
 
-// Mortal builds the control node that dies when it is told to (test/mortal), and returns its path.
-func Mortal(t testing.TB) string {
+// FailpointBinary builds the control node that crashes at a requested failpoint (test/harness/failpoint/control) and returns its path.
+func FailpointBinary(t testing.TB) string {
 	t.Helper()
-	out := filepath.Join(servers.TempDir(t), "mortal")
-	if text, err := exec.Command("go", "build", "-o", out, "github.com/pelorusdb/pelorus/test/mortal").CombinedOutput(); err != nil {
-		t.Fatalf("build the mortal control node: %v\n%s", err, text)
+	out := filepath.Join(servers.TempDir(t), "failpoint")
+	if text, err := exec.Command("go", "build", "-o", out, "github.com/pelorusdb/pelorus/test/harness/failpoint/control").CombinedOutput(); err != nil {
+		t.Fatalf("build the failpoint binary: %v\n%s", err, text)
 	}
 	return out
 }

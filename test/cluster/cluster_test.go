@@ -18,16 +18,16 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestLife is a cluster's life on both families: up, SQL, a killed agent, down, up again with the data.
-func TestLife(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) { life(t, family) })
+// TestLifecycle starts a cluster of each flavor, runs SQL, kills an agent, stops the cluster and restarts it with its data.
+func TestLifecycle(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) { testLifecycle(t, flavor) })
 	}
 }
 
-func life(t *testing.T, family string) {
-	c := cluster.Start(t, cluster.Options{Family: family})
-	t.Logf("%s: 2 shards with 3 tablets each ready after %.1f s", family, c.UpTook.Seconds())
+func testLifecycle(t *testing.T, flavor string) {
+	c := cluster.Start(t, cluster.Options{Flavor: flavor})
+	t.Logf("%s: 2 shards with 3 tablets each ready after %.1f s", flavor, c.UpDuration.Seconds())
 	// etcd, control, gateway, six agents and six servers.
 	if n := len(c.Running()); n != 15 {
 		t.Errorf("%d processes run, want 15: %v", n, c.Running())
@@ -59,7 +59,7 @@ func life(t *testing.T, family string) {
 		}
 	}
 
-	// An agent's death is nothing to its server.
+	// Killing an agent must not affect its server.
 	server := c.Running()["mysqld-zone1-101"]
 	c.Kill("tablet-zone1-101")
 	if n := count(); n != 20 {
@@ -67,16 +67,16 @@ func life(t *testing.T, family string) {
 	}
 	c.Up()
 	if now := c.Running()["mysqld-zone1-101"]; now != server {
-		t.Errorf("the server's pid was %d and is %d: the agent disturbed it", server, now)
+		t.Errorf("the server's pid changed from %d to %d when its agent restarted", server, now)
 	}
 
 	c.Down()
 	if left := c.Running(); len(left) > 0 {
 		t.Fatalf("down left %v", left)
 	}
-	c.Down() // again: nothing to do, no error
+	c.Down() // idempotent
 	c.Up()
-	t.Logf("%s: ready again after %.1f s", family, c.UpTook.Seconds())
+	t.Logf("%s: ready again after %.1f s", flavor, c.UpDuration.Seconds())
 	if n := count(); n != 20 {
 		t.Errorf("%d rows after a restart, want 20", n)
 	}
@@ -85,8 +85,8 @@ func life(t *testing.T, family string) {
 	}
 }
 
-// TestGrow adds what a running cluster can be given, and refuses what it cannot.
-func TestGrow(t *testing.T) {
+// TestAddTabletsAndShards extends a running cluster and checks that invalid changes are rejected.
+func TestAddTabletsAndShards(t *testing.T) {
 	c := cluster.Start(t, cluster.Options{Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "1", "--cells", "a,b"}})
 	alias := strings.Fields(c.Pelorus("local", "add-tablet", "k/-", "--type", "rdonly", "--cell", "b", "--dir", c.Dir))
 	if got := alias[len(alias)-1]; got != "b-103" {
@@ -123,7 +123,7 @@ func TestGrow(t *testing.T) {
 	}
 }
 
-// TestForeground runs `up` as a person does at a terminal: other commands work meanwhile, and Ctrl-C ends everything.
+// TestForeground runs `up` in the foreground. Other commands must work meanwhile, and Ctrl-C must stop all processes.
 func TestForeground(t *testing.T) {
 	dir := servers.TempDir(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -146,7 +146,7 @@ func TestForeground(t *testing.T) {
 		t.Errorf("restart while `up` is in the foreground: %v\n%s", err, out)
 	}
 	end := os.Signal(os.Interrupt)
-	if signal.Ignored(end) { // as it is for all that a script starts in the background
+	if signal.Ignored(end) { // background jobs of a script ignore SIGINT
 		end = syscall.SIGTERM
 	}
 	if err := up.Process.Signal(end); err != nil {

@@ -23,11 +23,11 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// smallest is the shape of the smallest cluster: one shard, one tablet.
-var smallest = []string{"--keyspace", "k", "--shards=-", "--replicas", "0"}
+// minimalArgs configures the smallest cluster: one shard with one tablet.
+var minimalArgs = []string{"--keyspace", "k", "--shards=-", "--replicas", "0"}
 
-// exitOf wants a command's exit code and a text in what it says.
-func exitOf(t *testing.T, err error, code int, want string) {
+// wantExit checks a command's exit code and that its error message contains want.
+func wantExit(t *testing.T, err error, code int, want string) {
 	t.Helper()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != code || !strings.Contains(err.Error(), want) {
@@ -35,7 +35,7 @@ func exitOf(t *testing.T, err error, code int, want string) {
 	}
 }
 
-// listen takes a port as another program would.
+// listen occupies a port, as an unrelated process would.
 func listen(t *testing.T, port int) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
@@ -46,10 +46,9 @@ func listen(t *testing.T, port int) net.Listener {
 	return l
 }
 
-// TestPortsStay is about the ports of processes that are stopped: other clusters do not get them, other programs that have
-// them are named, and what may move moves.
-func TestPortsStay(t *testing.T) {
-	c := cluster.Start(t, cluster.Options{Args: smallest})
+// TestStoppedClusterKeepsPorts checks the ports of stopped processes. Other clusters must not reuse them, errors must name a process that occupies one, and ports that may change are reassigned.
+func TestStoppedClusterKeepsPorts(t *testing.T) {
+	c := cluster.Start(t, cluster.Options{Args: minimalArgs})
 	ports := map[int]string{}
 	var agent, gateway, http int
 	for _, p := range c.Processes() {
@@ -62,48 +61,47 @@ func TestPortsStay(t *testing.T) {
 		}
 	}
 	c.Down()
-	other := cluster.Start(t, cluster.Options{Args: smallest})
+	other := cluster.Start(t, cluster.Options{Args: minimalArgs})
 	for _, p := range other.Processes() {
-		if whose := ports[p.Port]; whose != "" {
-			t.Errorf("%s of the other cluster has the port of %s", p.Name, whose)
+		if owner := ports[p.Port]; owner != "" {
+			t.Errorf("%s of the other cluster has the port of %s", p.Name, owner)
 		}
 	}
 	taken := listen(t, agent)
 	_, err := c.Try("up", "--detach", "--dir", c.Dir)
-	exitOf(t, err, 3, fmt.Sprintf("which tablet-zone1-101 needs, is in use by cluster.test (pid %d)", os.Getpid()))
+	wantExit(t, err, 3, fmt.Sprintf("which tablet-zone1-101 needs, is in use by cluster.test (pid %d)", os.Getpid()))
 	if left := c.Running(); len(left) > 0 {
-		t.Errorf("the start that was refused left %v", left)
+		t.Errorf("the rejected start left %v running", left)
 	}
 	taken.Close()
 
-	// The gateway's ports: the one for HTTP moves by itself, the other one where it is told to, and neither while it runs.
+	// The gateway's HTTP port is reassigned automatically and its MySQL port only on request. Neither changes while the gateway runs.
 	listen(t, http)
 	_, port, err := net.SplitHostPort(other.Gateway)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--gateway-port", port)
-	exitOf(t, err, 3, "gateway-1 (pid "+strconv.Itoa(other.Running()["gateway-1"])+") of the cluster in "+other.Dir)
+	wantExit(t, err, 3, "gateway-1 (pid "+strconv.Itoa(other.Running()["gateway-1"])+") of the cluster in "+other.Dir)
 	listen(t, gateway)
 	_, err = c.Try("up", "--detach", "--dir", c.Dir)
-	exitOf(t, err, 3, "--gateway-port")
+	wantExit(t, err, 3, "--gateway-port")
 	c.Pelorus("up", "--detach", "--dir", c.Dir, "--gateway-port", "0")
 	for _, p := range c.Processes() {
 		if p.Name == "gateway-1" && (p.Port == gateway || p.HTTPPort == http || p.Pid == nil) {
-			t.Errorf("the gateway has not moved: %+v", p)
+			t.Errorf("the gateway's ports did not change: %+v", p)
 		}
 	}
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--gateway-port", strconv.Itoa(gateway))
-	exitOf(t, err, 3, "pelorus down")
+	wantExit(t, err, 3, "pelorus down")
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--flavor", servers.MySQL)
-	exitOf(t, err, 3, "has servers of the flavor mariadb")
+	wantExit(t, err, 3, "has servers of the flavor mariadb")
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--cells", "a,b")
-	exitOf(t, err, 3, "another shape")
+	wantExit(t, err, 3, "another shape")
 }
 
-// unreserved is a free port above those that tests reserve and below those of the kernel's choice, so that nobody else takes it. One that the
-// test reserves would be refused to commands too.
-func unreserved(t *testing.T) int {
+// unreservedPort returns a free port above the range that tests reserve and below the ephemeral range, where no other process should take it. A port reserved by the test would be unavailable to pelorus commands too.
+func unreservedPort(t *testing.T) int {
 	t.Helper()
 	const first, n = 32000, 768
 	for i := range n {
@@ -117,10 +115,9 @@ func unreserved(t *testing.T) int {
 	return 0
 }
 
-// TestTwoUpsAtOnce starts two clusters at the same moment that want the same port for their gateways: one gets it, the other one
-// is told what to do, does it, and is ready too.
-func TestTwoUpsAtOnce(t *testing.T) {
-	bin, port := cluster.Binary(t), strconv.Itoa(unreserved(t))
+// TestConcurrentUpWithSamePort starts two clusters concurrently with the same gateway port. One succeeds. The other fails with a hint, and starts once the hint is followed.
+func TestConcurrentUpWithSamePort(t *testing.T) {
+	bin, port := cluster.Binary(t), strconv.Itoa(unreservedPort(t))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	var dirs [2]string
@@ -135,7 +132,7 @@ func TestTwoUpsAtOnce(t *testing.T) {
 			}
 		})
 		wg.Go(func() {
-			args := append([]string{"up", "--detach", "--dir", dirs[i], "--flavor", servers.MariaDB, "--gateway-port", port, "--control-port", "0"}, smallest...)
+			args := append([]string{"up", "--detach", "--dir", dirs[i], "--flavor", servers.MariaDB, "--gateway-port", port, "--control-port", "0"}, minimalArgs...)
 			outs[i], errs[i] = exec.CommandContext(ctx, bin, args...).CombinedOutput()
 		})
 	}
@@ -147,24 +144,24 @@ func TestTwoUpsAtOnce(t *testing.T) {
 	if errs[1-loser] != nil {
 		t.Fatalf("neither is ready:\n%s\n%s", outs[0], outs[1])
 	}
-	exitOf(t, fmt.Errorf("%w: %s", errs[loser], outs[loser]), 3, "choose another one with --gateway-port")
-	args := append([]string{"up", "--detach", "--dir", dirs[loser], "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, smallest...)
+	wantExit(t, fmt.Errorf("%w: %s", errs[loser], outs[loser]), 3, "choose another one with --gateway-port")
+	args := append([]string{"up", "--detach", "--dir", dirs[loser], "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)
 	if out, err := exec.CommandContext(ctx, bin, args...).CombinedOutput(); err != nil {
 		t.Errorf("with another port: %v\n%s", err, out)
 	}
 }
 
-// start is an `up` that a test disturbs.
-type start struct {
+// upProcess is a running `up` command that a test can interrupt.
+type upProcess struct {
 	cmd   *exec.Cmd
 	out   io.Closer
 	lines *bufio.Scanner
 	text  strings.Builder
 }
 
-func begin(t *testing.T, dir string, args ...string) *start {
+func startUp(t *testing.T, dir string, args ...string) *upProcess {
 	t.Helper()
-	s := &start{cmd: exec.Command(cluster.Binary(t), append([]string{"up", "--dir", dir}, args...)...)}
+	s := &upProcess{cmd: exec.Command(cluster.Binary(t), append([]string{"up", "--dir", dir}, args...)...)}
 	out, err := s.cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -173,14 +170,14 @@ func begin(t *testing.T, dir string, args ...string) *start {
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// Of no effect on one that the test has waited for; the cluster is for the test's other cleanup.
+	// This has no effect if the test already waited for the process. A separate cleanup stops the cluster.
 	t.Cleanup(func() { _ = s.cmd.Process.Kill() })
 	s.out, s.lines = out, bufio.NewScanner(out)
 	return s
 }
 
-// await reads until a line has want in it, or until the end.
-func (s *start) await(want string) bool {
+// await reads output until a line contains want or the output ends. It reports whether want was found.
+func (s *upProcess) await(want string) bool {
 	for s.lines.Scan() {
 		s.text.WriteString(s.lines.Text() + "\n")
 		if want != "" && strings.Contains(s.lines.Text(), want) {
@@ -190,15 +187,14 @@ func (s *start) await(want string) bool {
 	return false
 }
 
-// TestInterruptedStart ends the first start of a cluster at one point after the other, by SIGKILL and by Ctrl-C; the last one
-// goes through, and finds all that the earlier ones have begun.
+// TestInterruptedStart interrupts a cluster's first start at successive points, with SIGKILL or Ctrl-C. The final start must complete the work of the earlier ones.
 func TestInterruptedStart(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) { interrupted(t, family) })
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) { testInterruptedStart(t, flavor) })
 	}
 }
 
-func interrupted(t *testing.T, family string) {
+func testInterruptedStart(t *testing.T, flavor string) {
 	const tables = 40
 	bin, dir := cluster.Binary(t), filepath.Join(servers.TempDir(t), "c")
 	var text strings.Builder
@@ -209,7 +205,7 @@ func interrupted(t *testing.T, family string) {
 	if err := os.WriteFile(schema, []byte(text.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := append([]string{"--flavor", family, "--mysqld", servers.Binary(t, family), "--gateway-port", "0", "--control-port", "0", "--schema", schema}, smallest...)
+	args := append([]string{"--flavor", flavor, "--mysqld", servers.Binary(t, flavor), "--gateway-port", "0", "--control-port", "0", "--schema", schema}, minimalArgs...)
 	t.Cleanup(func() {
 		if out, err := exec.Command(bin, "down", "--purge", "--dir", dir).CombinedOutput(); err != nil {
 			t.Errorf("down: %v\n%s", err, out)
@@ -228,8 +224,8 @@ func interrupted(t *testing.T, family string) {
 	for _, at := range []struct {
 		what string
 		sig  os.Signal
-		line string      // of its output, or
-		cond func() bool // what is seen from outside
+		line string      // output to wait for, or
+		cond func() bool // an externally visible condition
 	}{
 		{"before the state is saved", os.Kill, "", exists("lock")},
 		{"when the state is saved", os.Kill, "", exists("state.json")},
@@ -239,7 +235,7 @@ func interrupted(t *testing.T, family string) {
 		{"in the schema", os.Kill, "", loading},
 		{"with servers and half a schema", os.Interrupt, "servers run", nil},
 	} {
-		s := begin(t, dir, args...)
+		s := startUp(t, dir, args...)
 		if at.cond != nil {
 			poll(t, at.what, at.cond)
 		} else if !s.await(at.line) {
@@ -251,14 +247,14 @@ func interrupted(t *testing.T, family string) {
 		s.await("")
 		err := s.cmd.Wait()
 		if at.sig == os.Interrupt && err != nil {
-			exitOf(t, fmt.Errorf("%w: %s", err, s.text.String()), 1, "interrupted")
+			wantExit(t, fmt.Errorf("%w: %s", err, s.text.String()), 1, "interrupted")
 		}
 	}
 	out, err := exec.Command(bin, append([]string{"up", "--detach", "--dir", dir}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("the last start: %v\n%s", err, out)
 	}
-	c := cluster.Attach(t, bin, dir, family)
+	c := cluster.Attach(t, bin, dir, flavor)
 	db := c.DB("k")
 	for i := range tables {
 		var n int
@@ -277,21 +273,21 @@ func poll(t *testing.T, what string, cond func() bool) {
 	for !cond() {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("waiting for a start to come to a point: %s", what)
+			t.Fatalf("timed out waiting for startup point: %s", what)
 		case <-tick.C:
 		}
 	}
 }
 
-// TestSupervised kills roles below an `up` in the foreground, which starts them again; `down` of another terminal ends it all.
-func TestSupervised(t *testing.T) {
+// TestForegroundRestartsProcesses kills processes supervised by a foreground `up`, which must restart them. A `down` from another terminal stops everything.
+func TestForegroundRestartsProcesses(t *testing.T) {
 	dir := servers.TempDir(t)
-	t.Cleanup(func() { // for a failure's sake
+	t.Cleanup(func() { // in case the test fails
 		if out, err := exec.Command(cluster.Binary(t), "down", "--dir", dir).CombinedOutput(); err != nil {
 			t.Errorf("down: %v\n%s", err, out)
 		}
 	})
-	s := begin(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, smallest...)...)
+	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)...)
 	if !s.await("Ctrl-C") {
 		t.Fatal(s.text.String())
 	}
@@ -323,7 +319,7 @@ func TestSupervised(t *testing.T) {
 	}
 	for _, want := range append([]string{"another command has ended the cluster"}, dead...) {
 		if !strings.Contains(s.text.String(), want) {
-			t.Errorf("up says nothing of %q:\n%s", want, s.text.String())
+			t.Errorf("output of up does not contain %q:\n%s", want, s.text.String())
 		}
 	}
 	if left := c.Running(); len(left) > 0 {
@@ -331,19 +327,19 @@ func TestSupervised(t *testing.T) {
 	}
 }
 
-// TestTerminalGone closes the window in which `up` runs: nobody reads what it says any more, and it ends the cluster.
-func TestTerminalGone(t *testing.T) {
-	if signal.Ignored(syscall.SIGHUP) { // by nohup; `up` would inherit that, but not that the signal is caught
+// TestHangupStopsCluster simulates closing the terminal of `up` by closing its output and sending SIGHUP. It must stop the cluster.
+func TestHangupStopsCluster(t *testing.T) {
+	if signal.Ignored(syscall.SIGHUP) { // under nohup; `up` inherits an ignored signal but not a handler
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 		defer signal.Ignore(syscall.SIGHUP)
 	}
 	dir := servers.TempDir(t)
-	t.Cleanup(func() { // for a failure's sake
+	t.Cleanup(func() { // in case the test fails
 		if out, err := exec.Command(cluster.Binary(t), "down", "--dir", dir).CombinedOutput(); err != nil {
 			t.Errorf("down: %v\n%s", err, out)
 		}
 	})
-	s := begin(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, smallest...)...)
+	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)...)
 	if !s.await("Ctrl-C") {
 		t.Fatal(s.text.String())
 	}
@@ -353,9 +349,9 @@ func TestTerminalGone(t *testing.T) {
 	if err := s.cmd.Process.Signal(syscall.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
-	defer time.AfterFunc(3*time.Minute, func() { _ = s.cmd.Process.Kill() }).Stop() // Wait says so
+	defer time.AfterFunc(3*time.Minute, func() { _ = s.cmd.Process.Kill() }).Stop() // Wait reports the kill
 	if err := s.cmd.Wait(); err != nil {
-		t.Errorf("up after its terminal: %v", err)
+		t.Errorf("up after SIGHUP: %v", err)
 	}
 	if left := cluster.Attach(t, cluster.Binary(t), dir, servers.MariaDB).Running(); len(left) > 0 {
 		t.Errorf("left: %v", left)

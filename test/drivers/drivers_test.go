@@ -1,8 +1,6 @@
-// Package drivers runs other people's drivers, ORMs, command line clients, dump tools and sysbench against the gateway in front of
-// a sharded keyspace, on both families of servers. What they accept is what applications will accept.
+// Package drivers runs third-party drivers, ORMs, command line clients, dump tools and sysbench against a gateway with a sharded keyspace, on MySQL and MariaDB. These tools represent what applications expect.
 //
-// It tests no SQL of its own: statements and their answers belong to the tests of the planner and the executor. A tool that is
-// not installed fails its test.
+// SQL semantics are covered by the planner and executor tests. A test fails if its tool is not installed.
 package drivers
 
 import (
@@ -18,32 +16,32 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// scriptTime bounds one program on a busy machine; each takes a few seconds on an idle one.
-const scriptTime = 2 * time.Minute
+// scriptTimeout limits one external command on a busy machine. Each takes a few seconds on an idle one.
+const scriptTimeout = 2 * time.Minute
 
-func TestMySQL(t *testing.T)   { all(t, servers.MySQL) }
-func TestMariaDB(t *testing.T) { all(t, servers.MariaDB) }
+func TestMySQL(t *testing.T)   { runAll(t, servers.MySQL) }
+func TestMariaDB(t *testing.T) { runAll(t, servers.MariaDB) }
 
-// all runs everything against one cluster, one thing after the other: the checks share its tables. Both families run side by side.
-func all(t *testing.T, family string) {
+// runAll runs all checks against one cluster, sequentially because they share tables. The two flavors run in parallel.
+func runAll(t *testing.T, flavor string) {
 	t.Parallel()
 	config, err := filepath.Abs("testdata/cluster.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := cluster.Start(t, cluster.Options{Family: family, Args: []string{"--config", config}})
-	t.Run("places", func(t *testing.T) { places(t, c) })
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--config", config}})
+	t.Run("placement", func(t *testing.T) { testRowPlacement(t, c) })
 	for _, s := range scripts {
-		t.Run(s.name, func(t *testing.T) { empty(t, c); s.run(t, c) })
+		t.Run(s.name, func(t *testing.T) { clearTables(t, c); s.run(t, c) })
 	}
-	t.Run("go", func(t *testing.T) { empty(t, c); goDriver(t, c) })
-	t.Run("cli", func(t *testing.T) { empty(t, c); commandLines(t, c) })
-	t.Run("dump", func(t *testing.T) { empty(t, c); dumps(t, c) })
+	t.Run("go", func(t *testing.T) { clearTables(t, c); goDriver(t, c) })
+	t.Run("cli", func(t *testing.T) { clearTables(t, c); testCLIClients(t, c) })
+	t.Run("dump", func(t *testing.T) { clearTables(t, c); testDumpAndRestore(t, c) })
 	t.Run("sysbench", func(t *testing.T) { sysbench(t, c) })
 }
 
-// empty removes what an earlier check has left.
-func empty(t *testing.T, c *cluster.Cluster) {
+// clearTables deletes the rows left by an earlier check.
+func clearTables(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	db := c.DB("app")
 	for _, table := range []string{"item", "kinds", "note"} {
@@ -53,13 +51,13 @@ func empty(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// script is a program that checks one driver: it prints a line "ok ..." for each thing that it found right, and fails otherwise.
+// script checks one driver. It prints an "ok ..." line for each passed check and exits with an error if a check fails.
 type script struct {
-	name    string
-	program string
-	args    []string
-	needs   string // a file that must be there, besides the program
-	checks  int    // how many ok lines there must be
+	name         string
+	program      string
+	args         []string
+	requiredFile string // must exist in addition to the interpreter
+	checks       int    // expected number of ok lines
 }
 
 var scripts = []script{
@@ -71,12 +69,12 @@ var scripts = []script{
 	{name: "django-unsharded", program: "/usr/bin/python3", args: []string{"django/checks.py", "ids"}, checks: 5},
 	{name: "php-pdo", program: "php", args: []string{"php/checks.php"}, checks: 16},
 	{name: "perl-dbd", program: "/usr/bin/perl", args: []string{"perl/checks.pl"}, checks: 13},
-	{name: "node-mysql2", program: "node", args: []string{"node/checks.js"}, needs: "node/node_modules/mysql2/package.json", checks: 13},
+	{name: "node-mysql2", program: "node", args: []string{"node/checks.js"}, requiredFile: "node/node_modules/mysql2/package.json", checks: 13},
 }
 
 func (s script) run(t *testing.T, c *cluster.Cluster) {
-	if s.needs != "" {
-		if _, err := os.Stat(s.needs); err != nil {
+	if s.requiredFile != "" {
+		if _, err := os.Stat(s.requiredFile); err != nil {
 			t.Fatalf("%s is not installed: run `make setup` (%v)", s.name, err)
 		}
 	}
@@ -92,7 +90,7 @@ func (s script) run(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// tool is the path of a program that the machine must have.
+// tool returns the path of a required executable.
 func tool(t *testing.T, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
@@ -102,14 +100,13 @@ func tool(t *testing.T, name string) string {
 	return path
 }
 
-// mysqlTool is the path of a client program of MySQL, which lies beside its server.
+// mysqlTool returns the path of a MySQL client tool in the directory of mysqld.
 func mysqlTool(t *testing.T, name string) string {
 	t.Helper()
 	return tool(t, filepath.Join(filepath.Dir(servers.Binary(t, servers.MySQL)), name))
 }
 
-// run runs a program that finds the gateway by its environment, gives it stdin (may be nil) and returns what it printed; that
-// it fails ends the test.
+// run runs a command with the gateway address in its environment and returns its output. stdin may be nil. An error fails the test.
 func run(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string) string {
 	t.Helper()
 	out, errOut, err := try(t, c, stdin, program, args...)
@@ -119,14 +116,14 @@ func run(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ..
 	return out
 }
 
-// try is run for programs that may fail.
+// try is like run but returns the error.
 func try(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string) (out, errOut string, err error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), scriptTime)
+	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	host, port := address(c)
-	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FAMILY="+c.Family, "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FAMILY="+c.Flavor, "PYTHONDONTWRITEBYTECODE=1")
 	cmd.Stdin = strings.NewReader(string(stdin))
 	var o, e strings.Builder
 	cmd.Stdout, cmd.Stderr = &o, &e
@@ -139,17 +136,17 @@ func address(c *cluster.Cluster) (host, port string) {
 	return host, port
 }
 
-// clip keeps a failure readable: values of several megabytes may be in it.
+// clip shortens output for a failure message, since it may contain values of several megabytes.
 func clip(s string) string {
-	const most = 4000
-	if len(s) <= most {
+	const maxLen = 4000
+	if len(s) <= maxLen {
 		return s
 	}
-	return s[:most/2] + "\n[...]\n" + s[len(s)-most/2:]
+	return s[:maxLen/2] + "\n[...]\n" + s[len(s)-maxLen/2:]
 }
 
-// places makes sure that the checks do what they say: row 1 lies on one shard and row 4 on the other.
-func places(t *testing.T, c *cluster.Cluster) {
+// testRowPlacement verifies an assumption of the other checks: rows 1 and 4 are on different shards.
+func testRowPlacement(t *testing.T, c *cluster.Cluster) {
 	db := c.DB("app")
 	if _, err := db.Exec("INSERT INTO item (id, name) VALUES (1, 'low'), (4, 'high')"); err != nil {
 		t.Fatal(err)

@@ -13,15 +13,14 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-var dumped = []string{"item", "kinds", "note"}
+var dumpedTables = []string{"item", "kinds", "note"}
 
-// dumps dumps the sharded keyspace with the tools of both families, loads each dump into a plain server and into an empty sharded
-// keyspace, and compares all rows.
-func dumps(t *testing.T, c *cluster.Cluster) {
+// testDumpAndRestore dumps the sharded keyspace with the tools of both flavors. It loads each dump into a standalone server and into an empty sharded keyspace, and compares all rows.
+func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 	app := c.DB("app")
 	fill(t, app)
-	want := sums(t, app)
-	plain := servers.Start(t, c.Family)
+	want := checksums(t, app)
+	plain := servers.Start(t, c.Flavor)
 	for _, d := range []struct {
 		name, dump, load string
 		options          []string
@@ -32,40 +31,40 @@ func dumps(t *testing.T, c *cluster.Cluster) {
 		{"mariadb-dump-snapshot", tool(t, "mariadb-dump"), tool(t, "mariadb"), []string{"--single-transaction", "--complete-insert"}},
 	} {
 		t.Run(d.name, func(t *testing.T) {
-			out, errOut, err := try(t, c, nil, d.dump, append(client(c.Gateway), append(d.options, "app")...)...)
+			out, errOut, err := try(t, c, nil, d.dump, append(clientArgs(c.Gateway), append(d.options, "app")...)...)
 			if err != nil || errOut != "" {
 				t.Fatalf("dump: %v\n%s", err, clip(errOut))
 			}
 			if strings.Contains(out, "GTID_PURGED") {
-				t.Error("the dump names transactions of the shards' servers")
+				t.Error("the dump contains GTIDs of the shard servers")
 			}
-			// MariaDB's first line is for its own client alone, and MySQL's client can't log in to a MariaDB server.
+			// Only MariaDB's client understands the first line of a MariaDB dump, and MySQL's client cannot log in to a MariaDB server.
 			load := d.load
-			if c.Family == servers.MariaDB {
+			if c.Flavor == servers.MariaDB {
 				load = tool(t, "mariadb")
 			}
 			db := plainDB(t, plain)
-			run(t, c, []byte(out), load, append(client(plain.Addr), "dumped")...)
-			compare(t, "the plain server", want, sums(t, db))
-			for _, table := range dumped {
+			run(t, c, []byte(out), load, append(clientArgs(plain.Addr), "dumped")...)
+			compare(t, "the plain server", want, checksums(t, db))
+			for _, table := range dumpedTables {
 				if _, err := c.DB("copy").Exec("DROP TABLE IF EXISTS " + table); err != nil {
 					t.Fatal(err)
 				}
 			}
-			run(t, c, []byte(out), d.load, append(client(c.Gateway), "copy")...)
-			compare(t, "the other keyspace", want, sums(t, c.DB("copy")))
+			run(t, c, []byte(out), d.load, append(clientArgs(c.Gateway), "copy")...)
+			compare(t, "the other keyspace", want, checksums(t, c.DB("copy")))
 		})
 	}
-	spread(t, c)
+	checkDistribution(t, c)
 }
 
-// client are the options by which the programs of both families reach a server.
-func client(addr string) []string {
+// clientArgs returns connection options that the tools of both flavors accept.
+func clientArgs(addr string) []string {
 	host, port, _ := strings.Cut(addr, ":")
 	return []string{"--no-defaults", "--host=" + host, "--port=" + port, "--protocol=tcp", "--user=root", "--default-character-set=utf8mb4"}
 }
 
-// plainDB makes the database dumped anew on a plain server.
+// plainDB recreates the database "dumped" on a standalone server and connects to it.
 func plainDB(t *testing.T, s *servers.Server) *sql.DB {
 	t.Helper()
 	db, err := sql.Open("mysql", "root@tcp("+s.Addr+")/")
@@ -86,7 +85,7 @@ func plainDB(t *testing.T, s *servers.Server) *sql.DB {
 	return db
 }
 
-// fill writes rows of all types, the same each time, through the gateway.
+// fill inserts deterministic rows with all column types through the gateway.
 func fill(t *testing.T, db *sql.DB) {
 	t.Helper()
 	r := rand.New(rand.NewPCG(1, 2))
@@ -120,11 +119,11 @@ func fill(t *testing.T, db *sql.DB) {
 	}
 }
 
-// sums are a checksum of all rows of each table, in the order of their keys.
-func sums(t *testing.T, db *sql.DB) map[string]string {
+// checksums returns a checksum of each table's rows in primary key order.
+func checksums(t *testing.T, db *sql.DB) map[string]string {
 	t.Helper()
 	out := map[string]string{}
-	for _, table := range dumped {
+	for _, table := range dumpedTables {
 		rows, err := db.Query("SELECT * FROM " + table + " ORDER BY id")
 		if err != nil {
 			t.Fatal(err)
@@ -157,7 +156,7 @@ func sums(t *testing.T, db *sql.DB) map[string]string {
 
 func compare(t *testing.T, where string, want, got map[string]string) {
 	t.Helper()
-	for _, table := range dumped {
+	for _, table := range dumpedTables {
 		if got[table] != want[table] {
 			t.Errorf("%s in %s: %s, want %s", table, where, got[table], want[table])
 		}
@@ -167,8 +166,8 @@ func compare(t *testing.T, where string, want, got map[string]string) {
 	}
 }
 
-// spread makes sure that the load went to both shards.
-func spread(t *testing.T, c *cluster.Cluster) {
+// checkDistribution checks that the restored rows are spread over both shards.
+func checkDistribution(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	for _, shard := range []string{"-80", "80-"} {
 		var n int

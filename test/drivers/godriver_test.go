@@ -16,9 +16,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/cluster"
 )
 
-const faces = "naïve – 日本 🐬🧭"
+const unicodeText = "naïve – 日本 🐬🧭"
 
-// goDriver checks go-sql-driver/mysql: prepared statements and parameters that the driver writes into the text.
+// goDriver checks go-sql-driver/mysql with prepared statements and with client-side interpolation.
 func goDriver(t *testing.T, c *cluster.Cluster) {
 	for name, options := range map[string]string{
 		"prepared":     "?parseTime=true",
@@ -32,12 +32,12 @@ func goDriver(t *testing.T, c *cluster.Cluster) {
 			goErrors(t, db)
 			goIDs(t, db)
 			goAffected(t, db, strings.Contains(options, "clientFoundRows"))
-			goBig(t, db)
+			goLargeValue(t, db)
 			goPool(t, db)
 			goKilled(t, db)
 		})
 	}
-	t.Run("several", func(t *testing.T) { goSeveral(t, c) })
+	t.Run("multi-statement", func(t *testing.T) { goMultiStatement(t, c) })
 	t.Run("unsharded", func(t *testing.T) { goUnsharded(t, c) })
 }
 
@@ -47,7 +47,7 @@ func goOpen(t *testing.T, c *cluster.Cluster, keyspace, options string) *sql.DB 
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Logger = &mysql.NopLogger{} // killed connections are meant to break
+	cfg.Logger = &mysql.NopLogger{} // errors from killed connections are expected
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -63,8 +63,8 @@ type execer interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// change runs a write and returns the affected rows.
-func change(t *testing.T, db execer, query string, args ...any) int64 {
+// execWrite runs a write and returns the affected rows.
+func execWrite(t *testing.T, db execer, query string, args ...any) int64 {
 	t.Helper()
 	res, err := db.ExecContext(t.Context(), query, args...)
 	if err != nil {
@@ -84,8 +84,8 @@ func scan(t *testing.T, db execer, into any, query string, args ...any) {
 	}
 }
 
-// kind is a row of the table kinds without the columns that Go has no type for.
-type kind struct {
+// kindsRow is a row of the table kinds, without the columns that have no Go type.
+type kindsRow struct {
 	id       int64
 	i        sql.NullInt32
 	u        sql.Null[uint64]
@@ -98,26 +98,26 @@ type kind struct {
 }
 
 func goTypes(t *testing.T, db *sql.DB) {
-	change(t, db, "DELETE FROM kinds")
+	execWrite(t, db, "DELETE FROM kinds")
 	at := time.Date(2024, 2, 29, 23, 59, 58, 123456000, time.UTC)
 	bin := make([]byte, 256)
 	for i := range bin {
 		bin[i] = byte(i)
 	}
 	for _, id := range []int64{1, 4, 2} {
-		want := kind{id: id}
+		want := kindsRow{id: id}
 		args := []any{id, nil, nil, nil, nil, nil, nil, nil, nil, nil}
 		if id != 2 {
-			want = kind{
+			want = kindsRow{
 				id, sql.NullInt32{Int32: -1 << 31, Valid: true}, sql.Null[uint64]{V: 1<<64 - 1, Valid: true}, text("-12345678901234567890.0123456789"),
-				sql.NullFloat64{Float64: 1.5e-300, Valid: true}, sql.NullTime{Time: at, Valid: true}, text("-25:01:02"), bin, text("green"), text(faces),
+				sql.NullFloat64{Float64: 1.5e-300, Valid: true}, sql.NullTime{Time: at, Valid: true}, text("-25:01:02"), bin, text("green"), text(unicodeText),
 			}
-			args = []any{id, int32(-1 << 31), uint64(1<<64 - 1), want.dec.String, 1.5e-300, at, want.tm.String, bin, "green", faces}
+			args = []any{id, int32(-1 << 31), uint64(1<<64 - 1), want.dec.String, 1.5e-300, at, want.tm.String, bin, "green", unicodeText}
 		}
-		if n := change(t, db, "INSERT INTO kinds (id, i, u, dec_, dbl, dt, tm, bin, col, txt) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", args...); n != 1 {
+		if n := execWrite(t, db, "INSERT INTO kinds (id, i, u, dec_, dbl, dt, tm, bin, col, txt) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", args...); n != 1 {
 			t.Errorf("%d rows were affected, want 1", n)
 		}
-		var k kind
+		var k kindsRow
 		if err := db.QueryRow("SELECT id, i, u, dec_, dbl, dt, tm, bin, col, txt FROM kinds WHERE id = ?", id).
 			Scan(&k.id, &k.i, &k.u, &k.dec, &k.dbl, &k.dt, &k.tm, &k.bin, &k.col, &k.txt); err != nil {
 			t.Fatal(err)
@@ -127,17 +127,17 @@ func goTypes(t *testing.T, db *sql.DB) {
 		}
 	}
 	var n int
-	scan(t, db, &n, "SELECT COUNT(*) FROM kinds WHERE txt = ? OR dt IS NULL", faces)
+	scan(t, db, &n, "SELECT COUNT(*) FROM kinds WHERE txt = ? OR dt IS NULL", unicodeText)
 	if n != 3 {
 		t.Errorf("%d rows, want 3", n)
 	}
-	change(t, db, "DELETE FROM kinds")
+	execWrite(t, db, "DELETE FROM kinds")
 }
 
 func text(s string) sql.NullString { return sql.NullString{String: s, Valid: true} }
 
 func goTransactions(t *testing.T, db *sql.DB) {
-	change(t, db, "DELETE FROM item")
+	execWrite(t, db, "DELETE FROM item")
 	for _, ids := range [][]any{{1, 2}, {1, 4}} {
 		begin := func() *sql.Tx {
 			t.Helper()
@@ -149,7 +149,7 @@ func goTransactions(t *testing.T, db *sql.DB) {
 		}
 		var n int
 		tx := begin()
-		change(t, tx, "INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", ids...)
+		execWrite(t, tx, "INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", ids...)
 		if err := tx.Rollback(); err != nil {
 			t.Fatal(err)
 		}
@@ -158,18 +158,18 @@ func goTransactions(t *testing.T, db *sql.DB) {
 		}
 		tx = begin()
 		for _, id := range ids {
-			change(t, tx, "INSERT INTO item (id, name) VALUES (?, 'kept')", id)
+			execWrite(t, tx, "INSERT INTO item (id, name) VALUES (?, 'kept')", id)
 		}
-		change(t, tx, "SAVEPOINT s")
-		change(t, tx, "UPDATE item SET name = 'lost' WHERE id = ?", ids[1])
-		change(t, tx, "ROLLBACK TO SAVEPOINT s")
+		execWrite(t, tx, "SAVEPOINT s")
+		execWrite(t, tx, "UPDATE item SET name = 'lost' WHERE id = ?", ids[1])
+		execWrite(t, tx, "ROLLBACK TO SAVEPOINT s")
 		if err := tx.Commit(); err != nil {
 			t.Fatal(err)
 		}
 		if scan(t, db, &n, "SELECT COUNT(*) FROM item WHERE name = 'kept' AND id IN (?, ?)", ids...); n != 2 {
 			t.Errorf("%d rows after a commit, want 2", n)
 		}
-		change(t, db, "DELETE FROM item")
+		execWrite(t, db, "DELETE FROM item")
 	}
 	tx, err := db.BeginTx(t.Context(), &sql.TxOptions{ReadOnly: true})
 	if err != nil {
@@ -191,7 +191,7 @@ func wantErrno(t *testing.T, err error, errno uint16) {
 }
 
 func goErrors(t *testing.T, db *sql.DB) {
-	change(t, db, "INSERT INTO item (id, name) VALUES (?, 'x')", 1)
+	execWrite(t, db, "INSERT INTO item (id, name) VALUES (?, 'x')", 1)
 	for query, errno := range map[string]uint16{
 		"INSERT INTO item (id, name) VALUES (?, 'y')": 1062,
 		"SELEC ?":                                                      1064,
@@ -203,7 +203,7 @@ func goErrors(t *testing.T, db *sql.DB) {
 		_, err := db.Exec(query, 1)
 		wantErrno(t, err, errno)
 	}
-	change(t, db, "DELETE FROM item")
+	execWrite(t, db, "DELETE FROM item")
 }
 
 func goIDs(t *testing.T, db *sql.DB) {
@@ -228,34 +228,34 @@ func goIDs(t *testing.T, db *sql.DB) {
 	if scan(t, conn, &txt, "SELECT txt FROM note WHERE id = ?", first+2); txt != "c" {
 		t.Errorf("the third row is %q", txt)
 	}
-	if n := change(t, db, "DELETE FROM note"); n != 3 {
+	if n := execWrite(t, db, "DELETE FROM note"); n != 3 {
 		t.Errorf("%d rows were deleted, want 3", n)
 	}
 }
 
 func goAffected(t *testing.T, db *sql.DB, found bool) {
-	change(t, db, "INSERT INTO item (id, name) VALUES (1, 'same'), (4, 'same')")
+	execWrite(t, db, "INSERT INTO item (id, name) VALUES (1, 'same'), (4, 'same')")
 	want := int64(0)
 	if found {
 		want = 2
 	}
-	if n := change(t, db, "UPDATE item SET name = ?", "same"); n != want {
+	if n := execWrite(t, db, "UPDATE item SET name = ?", "same"); n != want {
 		t.Errorf("%d rows were affected by an update that changes nothing, want %d", n, want)
 	}
-	if n := change(t, db, "INSERT INTO item (id, name) VALUES (?, 'x') ON DUPLICATE KEY UPDATE name = 'y'", 4); n != 2 {
+	if n := execWrite(t, db, "INSERT INTO item (id, name) VALUES (?, 'x') ON DUPLICATE KEY UPDATE name = 'y'", 4); n != 2 {
 		t.Errorf("%d rows were affected by an upsert, want 2", n)
 	}
-	change(t, db, "DELETE FROM item")
+	execWrite(t, db, "DELETE FROM item")
 }
 
-func goBig(t *testing.T, db *sql.DB) {
+func goLargeValue(t *testing.T, db *sql.DB) {
 	blob := bytes.Repeat([]byte("\x00\xff'\\\"\n"), 5<<20/6)
-	change(t, db, "INSERT INTO kinds (id, bin) VALUES (?, ?)", 4, blob)
+	execWrite(t, db, "INSERT INTO kinds (id, bin) VALUES (?, ?)", 4, blob)
 	var got []byte
 	if scan(t, db, &got, "SELECT bin FROM kinds WHERE id = ?", 4); !bytes.Equal(got, blob) {
-		t.Errorf("5 MB came back as %d other bytes", len(got))
+		t.Errorf("the 5 MB value was read back with different content (%d bytes)", len(got))
 	}
-	change(t, db, "DELETE FROM kinds")
+	execWrite(t, db, "DELETE FROM kinds")
 }
 
 func goPool(t *testing.T, db *sql.DB) {
@@ -277,15 +277,15 @@ func goPool(t *testing.T, db *sql.DB) {
 	if scan(t, db, &sum, "SELECT SUM(n) FROM item"); sum != 199*200/2 {
 		t.Errorf("the sum is %d", sum)
 	}
-	change(t, db, "DELETE FROM item")
+	execWrite(t, db, "DELETE FROM item")
 }
 
-// goKilled checks that a statement whose context ends leaves nothing behind, and that the pool gets over a killed connection.
+// goKilled checks that a canceled statement leaves nothing behind and that the pool recovers from a killed connection.
 func goKilled(t *testing.T, db *sql.DB) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if _, err := db.ExecContext(ctx, "SELECT SLEEP(30) FROM item RIGHT JOIN (SELECT 1) AS one ON item.id = 1"); err == nil {
-		t.Error("a statement ended that sleeps for 30 seconds")
+		t.Error("SLEEP(30) succeeded despite the context timeout")
 	}
 	conn, err := db.Conn(t.Context())
 	if err != nil {
@@ -293,7 +293,7 @@ func goKilled(t *testing.T, db *sql.DB) {
 	}
 	var id int64
 	scan(t, conn, &id, "SELECT CONNECTION_ID()")
-	change(t, db, fmt.Sprint("KILL ", id))
+	execWrite(t, db, fmt.Sprint("KILL ", id))
 	if err := conn.PingContext(t.Context()); err == nil {
 		t.Error("a killed connection answers")
 	}
@@ -302,8 +302,8 @@ func goKilled(t *testing.T, db *sql.DB) {
 	scan(t, db, &one, "SELECT 1")
 }
 
-// goSeveral sends several statements in one command.
-func goSeveral(t *testing.T, c *cluster.Cluster) {
+// goMultiStatement sends several statements in one command.
+func goMultiStatement(t *testing.T, c *cluster.Cluster) {
 	db := goOpen(t, c, "app", "?multiStatements=true&interpolateParams=true")
 	rows, err := db.Query("SELECT id FROM item WHERE id = ?; INSERT INTO item (id, name) VALUES (?, 'm'); SELECT name FROM item WHERE id = ?; SELECT COUNT(*) FROM item", 4, 4, 4)
 	if err != nil {
@@ -325,7 +325,7 @@ func goSeveral(t *testing.T, c *cluster.Cluster) {
 	if s := strings.Join(got, " "); s != "m 1" {
 		t.Errorf("the results are %q", s)
 	}
-	change(t, db, "DELETE FROM item; DELETE FROM note")
+	execWrite(t, db, "DELETE FROM item; DELETE FROM note")
 	_, err = goOpen(t, c, "app", "").Exec("SELECT 1; SELECT 2")
 	wantErrno(t, err, 1064)
 }
@@ -333,7 +333,7 @@ func goSeveral(t *testing.T, c *cluster.Cluster) {
 // goUnsharded uses a keyspace with one shard as an ordinary database: its tables need no vschema.
 func goUnsharded(t *testing.T, c *cluster.Cluster) {
 	db := goOpen(t, c, "ids", "?parseTime=true")
-	change(t, db, "CREATE TABLE plain (id INT AUTO_INCREMENT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES plain (id))")
+	execWrite(t, db, "CREATE TABLE plain (id INT AUTO_INCREMENT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES plain (id))")
 	res, err := db.Exec("INSERT INTO plain (parent) VALUES (NULL), (1), (2)")
 	if err != nil {
 		t.Fatal(err)
@@ -348,5 +348,5 @@ func goUnsharded(t *testing.T, c *cluster.Cluster) {
 	}
 	_, err = db.Exec("INSERT INTO plain (parent) VALUES (?)", 99)
 	wantErrno(t, err, 1452)
-	change(t, db, "DROP TABLE plain")
+	execWrite(t, db, "DROP TABLE plain")
 }

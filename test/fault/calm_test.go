@@ -13,10 +13,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/site"
 )
 
-// What looks like trouble and is none: writes go on, and nobody begins a recovery.
+// This file contains benign faults. Writes must continue and no recovery may start.
 
-// calmTime is how long each of it lasts: longer than findings must have been so before they are acted upon, but for a dead agent's.
-func calmTime() time.Duration {
+// benignFaultDuration returns how long a benign fault lasts. It exceeds the time that any finding must persist before a recovery starts, except the finding for a dead agent.
+func benignFaultDuration() time.Duration {
 	if long() {
 		return time.Minute
 	}
@@ -24,18 +24,18 @@ func calmTime() time.Duration {
 }
 
 const (
-	// throng is how many connections an overloaded primary has, busy how many of them compute all the time.
-	throng = 1000
-	busy   = 16
-	// heavyClients write and read for heavyTime as fast as they can, each in heavyRows rows of its own.
+	// overloadConns is the number of connections to an overloaded primary. Of these, busyConns run CPU-bound queries continuously.
+	overloadConns = 1000
+	busyConns     = 16
+	// heavyClients clients read and write at full speed for heavyDuration, each on its own heavyRows rows.
 	heavyClients, heavyRows = 32, 500
-	heavyTime               = 10 * time.Minute
-	// slow is a bad day of a network: the delay of each packet, and the share of lost ones.
+	heavyDuration           = 10 * time.Minute
+	// slowDelay and slowLoss are the packet delay and loss rate of a degraded network.
 	slowDelay, slowLoss = 10 * time.Millisecond, 0.005
 )
 
-// recoveries are the names of all that were begun on the stage's first shard.
-func (s *stage) recoveries() []string {
+// recoveries returns the IDs of all recoveries started on the first shard.
+func (s *siteFixture) recoveries() []string {
 	s.t.Helper()
 	var list struct{ Recoveries []struct{ ID string } }
 	out := s.Pelorus("recovery", "list", site.Keyspace+"/"+s.shard(), "--run", "--json")
@@ -49,39 +49,39 @@ func (s *stage) recoveries() []string {
 	return names
 }
 
-// unheard cuts the primary's host off from the control nodes: its replicas and etcd still hear it.
-func unheard(s *stage) (mend func()) {
-	s.Lan.Between([]*lan.Host{s.Host(s.Primary(s.shard()))}, []*lan.Host{s.Host("control-1"), s.Host("control-2")}, lan.Wire{Cut: true})
-	s.finds(analysis.PrimaryUnreachable)
-	return s.after(s.Lan.Heal)
+// partitionFromControl partitions the primary's host from the control nodes. Its replicas and etcd can still reach it.
+func partitionFromControl(s *siteFixture) (restore func()) {
+	s.Lan.Between([]*lan.Host{s.Host(s.Primary(s.shard()))}, []*lan.Host{s.Host("control-1"), s.Host("control-2")}, lan.Link{Down: true})
+	s.waitFindings(analysis.PrimaryUnreachable)
+	return s.afterBenignDuration(s.Lan.ResetLinks)
 }
 
-// oneWay loses what the primary sends to one of its replicas, and not what that one sends.
-func oneWay(s *stage) (mend func()) {
+// oneWayPartition drops packets from the primary to one replica, but not in the other direction.
+func oneWayPartition(s *siteFixture) (restore func()) {
 	primary := s.Primary(s.shard())
-	s.Lan.Set(s.Host(primary), s.Host(s.replica(primary)), lan.Wire{Cut: true})
-	s.finds(analysis.ReplicaNotConnected)
-	return s.after(s.Lan.Heal)
+	s.Lan.Set(s.Host(primary), s.Host(s.replica(primary)), lan.Link{Down: true})
+	s.waitFindings(analysis.ReplicaNotConnected)
+	return s.afterBenignDuration(s.Lan.ResetLinks)
 }
 
-// badNetwork makes every wire of the shard's hosts slow and lossy.
-func badNetwork(s *stage) (mend func()) {
+// badNetwork adds delay and packet loss to every link of the shard's hosts.
+func badNetwork(s *siteFixture) (restore func()) {
 	var hosts []*lan.Host
 	for _, alias := range s.Tablets(s.shard()) {
 		hosts = append(hosts, s.Host(alias))
 	}
-	s.Lan.Between(hosts, s.Lan.Others(), lan.Wire{Delay: slowDelay, Loss: slowLoss})
-	return s.after(s.Lan.Heal)
+	s.Lan.Between(hosts, s.Lan.Others(), lan.Link{Delay: slowDelay, Loss: slowLoss})
+	return s.afterBenignDuration(s.Lan.ResetLinks)
 }
 
-// backup locks a replica as a backup does that wants its files still.
-func backup(s *stage) (mend func()) {
+// lockForBackup takes a global read lock on a replica, as a file-level backup does.
+func lockForBackup(s *siteFixture) (restore func()) {
 	unlock := s.lock(s.replica(s.Primary(s.shard())))
-	return s.after(unlock)
+	return s.afterBenignDuration(unlock)
 }
 
-// lock keeps everybody from writing to a server.
-func (s *stage) lock(alias string) (unlock func()) {
+// lock blocks all writes to a server with FLUSH TABLES WITH READ LOCK.
+func (s *siteFixture) lock(alias string) (unlock func()) {
 	s.t.Helper()
 	c, err := s.Server(alias).Conn(s.t.Context())
 	if err != nil {
@@ -98,22 +98,22 @@ func (s *stage) lock(alias string) (unlock func()) {
 	}
 }
 
-// freshControl has all control nodes begin anew, with nothing that they remember, while a replica is locked.
-func freshControl(s *stage) (mend func()) {
-	unlock := backup(s)
+// restartControls restarts all control nodes, which clears their in-memory state, while a replica is locked.
+func restartControls(s *siteFixture) (restore func()) {
+	unlock := lockForBackup(s)
 	for i := range controls {
 		s.restart(controlNode(i), s.StartRole)
 	}
-	s.controlsAnswer()
+	s.waitControlsReady()
 	return unlock
 }
 
-// hotBackup copies a replica's files while it runs, again and again.
-func hotBackup(s *stage) (mend func()) {
+// hotBackup repeatedly copies the files of a running replica.
+func hotBackup(s *siteFixture) (restore func()) {
 	alias := s.replica(s.Primary(s.shard()))
-	over := time.Now().Add(calmTime())
+	deadline := time.Now().Add(benignFaultDuration())
 	copies := 0
-	for ; copies == 0 || time.Now().Before(over); copies++ {
+	for ; copies == 0 || time.Now().Before(deadline); copies++ {
 		if err := s.CopyFiles(alias, filepath.Join(s.t.TempDir(), "copy")); err != nil {
 			s.t.Fatal(err)
 		}
@@ -122,9 +122,9 @@ func hotBackup(s *stage) (mend func()) {
 	return func() {}
 }
 
-// heavyLoad has clients do all that they can for some minutes.
-func heavyLoad(s *stage) (mend func()) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), heavyTime)
+// heavyLoad runs clients at full speed for several minutes.
+func heavyLoad(s *siteFixture) (restore func()) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), heavyDuration)
 	defer cancel()
 	var clients sync.WaitGroup
 	var done atomic.Int64
@@ -137,7 +137,7 @@ func heavyLoad(s *stage) (mend func()) {
 					err = s.db.QueryRowContext(ctx, "SELECT COUNT(*) FROM heavy WHERE id BETWEEN ? AND ?", i*heavyRows, i*heavyRows+id).Scan(&n)
 				}
 				if err != nil && ctx.Err() == nil {
-					s.t.Errorf("a client of a healthy cluster: %v", err)
+					s.t.Errorf("client error in a healthy cluster: %v", err)
 					return
 				}
 				done.Add(1)
@@ -145,25 +145,25 @@ func heavyLoad(s *stage) (mend func()) {
 		})
 	}
 	clients.Wait()
-	s.t.Logf("%d times a write and a read", done.Load())
+	s.t.Logf("%d write/read pairs", done.Load())
 	return func() {}
 }
 
-// overload gives the primary nearly all the connections that it takes, and more to compute than there are processors.
-func overload(s *stage) (mend func()) {
+// overload uses up nearly all connections of the primary and saturates its CPUs.
+func overload(s *siteFixture) (restore func()) {
 	db := s.AsApplication(s.Primary(s.shard()))
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var clients sync.WaitGroup
 	var connected atomic.Int64
-	for i := range throng {
+	for i := range overloadConns {
 		clients.Go(func() {
 			c, err := db.Conn(ctx)
 			if err != nil {
-				return // one more than the server takes
+				return // max_connections reached
 			}
 			defer c.Close()
 			connected.Add(1)
-			for i < busy && ctx.Err() == nil {
+			for i < busyConns && ctx.Err() == nil {
 				if _, err := c.ExecContext(ctx, "DO BENCHMARK(1000000, SHA2('pelorus', 512))"); err != nil {
 					return
 				}
@@ -171,17 +171,17 @@ func overload(s *stage) (mend func()) {
 			<-ctx.Done()
 		})
 	}
-	return s.after(func() {
+	return s.afterBenignDuration(func() {
 		cancel()
 		clients.Wait()
-		if n := connected.Load(); n < throng-throng/10 {
-			s.t.Errorf("the primary had %d connections, which is no overload: want nearly %d", n, throng)
+		if n := connected.Load(); n < overloadConns-overloadConns/10 {
+			s.t.Errorf("the primary had only %d connections, want nearly %d", n, overloadConns)
 		}
 	})
 }
 
-// replica is one that is not the primary.
-func (s *stage) replica(primary string) string {
+// replica returns the alias of a tablet other than primary.
+func (s *siteFixture) replica(primary string) string {
 	s.t.Helper()
 	for _, alias := range s.Tablets(s.shard()) {
 		if alias != primary {
@@ -192,11 +192,11 @@ func (s *stage) replica(primary string) string {
 	return ""
 }
 
-// after is mend when the calm time is over.
-func (s *stage) after(mend func()) func() {
-	over := time.NewTimer(calmTime())
+// afterBenignDuration returns a function that calls restore once benignFaultDuration has elapsed.
+func (s *siteFixture) afterBenignDuration(restore func()) func() {
+	timer := time.NewTimer(benignFaultDuration())
 	return func() {
-		<-over.C
-		mend()
+		<-timer.C
+		restore()
 	}
 }

@@ -21,27 +21,26 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// takeOver is how long the death of a control node may be waited for once the primary is dead: far beyond the aims.
-const takeOver = time.Minute
+// failpointTimeout limits the wait for a control node to crash after the primary is killed. It is far above the failover targets.
+const failpointTimeout = time.Minute
 
-// controlDeaths are the faults in which the primary's processes are killed, and then the control node that replaces it, right before and
-// right after each step of the workflow. They follow from its list of steps.
-func controlDeaths(t testing.TB) []fault {
+// controlCrashFaults returns faults that kill the primary's processes and then the control node that runs the failover. There is one fault immediately before and one immediately after each workflow step.
+func controlCrashFaults(t testing.TB) []fault {
 	t.Helper()
 	var out []fault
 	for _, step := range emergencySteps(t) {
 		for _, at := range []run.At{run.BeforeDo, run.AfterDo} {
 			out = append(out, fault{
-				name:     "control_killed_" + string(at) + "_" + strings.ReplaceAll(step, " ", "_"),
-				strike:   func(s *stage) func() { return s.controlDies(step, at) },
-				replaces: true, unknown: 1, atMost: 2, aim: "3 s, 8 s more than without",
+				name:           "control_killed_" + string(at) + "_" + strings.ReplaceAll(step, " ", "_"),
+				inject:         func(s *siteFixture) func() { return s.crashControlAt(step, at) },
+				wantNewPrimary: true, maxUnknown: 1, maxRounds: 2, target: "3 s, 8 s more than without",
 			})
 		}
 	}
 	return out
 }
 
-// emergencySteps are the names of the steps by which a lost primary is replaced.
+// emergencySteps returns the step names of an emergency reparent.
 func emergencySteps(t testing.TB) []string {
 	t.Helper()
 	spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String(site.Keyspace), Shard: proto.String("-"), Term: proto.Uint64(1)})
@@ -67,27 +66,27 @@ func emergencySteps(t testing.TB) []string {
 	return names
 }
 
-// controlDies has control nodes that die at a point of the reparent take the place of the ordinary ones, and kills the primary's processes.
-func (s *stage) controlDies(step string, at run.At) (mend func()) {
+// crashControlAt replaces the control nodes with failpoint binaries that crash at the given point of the reparent. It then kills the primary's processes.
+func (s *siteFixture) crashControlAt(step string, at run.At) (restore func()) {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "order")
 	for i := range controls {
-		s.restart(controlNode(i), func(name string) { s.StartProgram(name, s.mortal(), "--order="+file) })
+		s.restart(controlNode(i), func(name string) { s.StartBinary(name, s.failpointBinary(), "--order="+file) })
 	}
-	s.controlsAnswer()
-	// It is one death that is measured, and not that of both nodes a moment before, whose locks and registrations have yet to run out.
-	pause(s.t.Context(), 2*share.Life)
-	given := order.Order{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
-	if err := given.Give(file); err != nil {
+	s.waitControlsReady()
+	// Let the locks and registrations of the two replaced nodes expire, so that only one crash is measured.
+	pause(s.t.Context(), 2*share.RegistrationTTL)
+	trigger := order.Trigger{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
+	if err := trigger.Arm(file); err != nil {
 		s.t.Fatal(err)
 	}
-	startAgain := killBoth(s)
-	if err := waitUntil(time.Now().Add(takeOver), func() error { return gone(file) }); err != nil {
-		s.t.Fatalf("no control node has come to the point %s %s: %v", at, step, err)
+	restartPrimary := killAgentAndServer(s)
+	if err := waitUntil(time.Now().Add(failpointTimeout), func() error { return checkRemoved(file) }); err != nil {
+		s.t.Fatalf("no control node reached failpoint %s %s: %v", at, step, err)
 	}
 	s.WaitFor("one control node to be dead", func() error {
 		if n := s.deadControls(); n != 1 {
-			return fmt.Errorf("%d are", n)
+			return fmt.Errorf("%d are dead", n)
 		}
 		return nil
 	})
@@ -99,13 +98,13 @@ func (s *stage) controlDies(step string, at run.At) (mend func()) {
 				s.restart(controlNode(i), s.StartRole)
 			}
 		}
-		startAgain()
-		s.controlsAnswer()
+		restartPrimary()
+		s.waitControlsReady()
 	}
 }
 
-// deadControls is how many control nodes do not run.
-func (s *stage) deadControls() int {
+// deadControls returns the number of control nodes that are not running.
+func (s *siteFixture) deadControls() int {
 	s.t.Helper()
 	dead := 0
 	for i := range controls {
@@ -116,8 +115,8 @@ func (s *stage) deadControls() int {
 	return dead
 }
 
-// controlsAnswer waits until both control nodes do.
-func (s *stage) controlsAnswer() {
+// waitControlsReady waits until both control nodes respond.
+func (s *siteFixture) waitControlsReady() {
 	s.t.Helper()
 	for i := range controls {
 		s.WaitFor(controlNode(i)+" to answer", func() error {
@@ -127,13 +126,13 @@ func (s *stage) controlsAnswer() {
 	}
 }
 
-// gone says whether a file is not there.
-func gone(file string) error {
+// checkRemoved returns nil if file does not exist.
+func checkRemoved(file string) error {
 	switch _, err := os.Stat(file); {
 	case errors.Is(err, os.ErrNotExist):
 		return nil
 	case err != nil:
 		return err
 	}
-	return fmt.Errorf("%s is still there", file)
+	return fmt.Errorf("%s still exists", file)
 }

@@ -19,56 +19,56 @@ import (
 )
 
 const (
-	// diskBytes is each tablet's disk, of which a new server takes a quarter: the others must have room enough to take over.
+	// diskBytes is the size of each tablet's disk. A new server uses a quarter of it, which leaves replicas enough space to be promoted.
 	diskBytes = 1 << 30
-	// nearlyFull is what is left free on a disk that fills up: a server goes on writing for a while.
-	nearlyFull = 16 << 20
+	// nearlyFullFreeBytes is the free space on a nearly full disk. It lets the server keep writing for a while.
+	nearlyFullFreeBytes = 16 << 20
 )
 
-// diskFaults need tablets with disks of their own.
+// diskFaults require a separate disk for each tablet.
 var diskFaults = []fault{
-	{name: "disk_fills_up", strike: func(s *stage) func() { return s.fill(nearlyFull) }, replaces: true, aim: "no client error"},
-	// A server without any room may not even become read-only, and each attempt at that cuts its clients off.
-	{name: "disk_full", strike: func(s *stage) func() { return s.fill(0) }, replaces: true, unknown: math.MaxInt, tells: diskErrors, aim: "writes resume"},
+	{name: "disk_fills_up", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(nearlyFullFreeBytes) }, wantNewPrimary: true, target: "no client error"},
+	// A server with no free space may fail to become read-only, and each attempt disconnects its clients.
+	{name: "disk_full", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(0) }, wantNewPrimary: true, maxUnknown: math.MaxInt, allowedErrors: diskErrors, target: "writes resume"},
 }
 
-// diskErrors are what servers say of a full disk.
+// diskErrors are substrings of the server errors for a full disk.
 var diskErrors = []string{"is full", "No space left on device", "disk full"}
 
-// TestFullDisk is the part of the table for which tablets have disks of their own.
+// TestFullDisk runs the part of the fault table that requires a separate disk for each tablet.
 func TestFullDisk(t *testing.T) {
 	if !long() {
-		t.Skip("six servers with full disks are for the long form")
+		t.Skip("needs six servers with separate disks; set PELORUS_LONG to run")
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			play(t, site.Options{Family: family, Controls: controls, Gateways: 2, DiskBytes: diskBytes}, diskFaults)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2, DiskBytes: diskBytes}, diskFaults)
 		})
 	}
 }
 
-// fill fills the primary's disk until so many bytes are left, and waits until another reigns: the one with the full disk is closed.
-func (s *stage) fill(left uint64) (mend func()) {
+// fillPrimaryDisk fills the primary's disk until only left bytes are free. It waits until another tablet is primary and the old primary rejects writes.
+func (s *siteFixture) fillPrimaryDisk(left uint64) (restore func()) {
 	s.t.Helper()
-	before, err := s.Reign(s.shard())
+	before, err := s.PrimaryTerm(s.shard())
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	ballast := filepath.Join(s.Host(before.Primary).Path(s.TabletDir(before.Primary)), "ballast")
-	if err := fillUp(ballast, left); err != nil {
+	if err := fillDisk(ballast, left); err != nil {
 		s.t.Fatal(err)
 	}
-	s.WaitFor("another primary than one whose disk is full", func() error {
-		now, err := s.Reign(s.shard())
+	s.WaitFor("the primary with the full disk to be replaced", func() error {
+		now, err := s.PrimaryTerm(s.shard())
 		if err == nil && now.Primary == before.Primary {
-			err = fmt.Errorf("%s reigns in term %d", now.Primary, now.Term)
+			err = fmt.Errorf("%s is primary in term %d", now.Primary, now.Term)
 		}
 		return err
 	})
-	s.closed(before.Primary)
-	// The server may die of its full disk before anybody acts on that.
-	if cause, title := s.cause(); !strings.HasPrefix(cause, "primary_disk_") && !strings.Contains(title, "its disk is full") {
-		s.t.Errorf("another reigns because of %s (%s), and it was the disk", cause, title)
+	s.waitNotWritable(before.Primary)
+	// The full disk may crash the server before the orchestrator reacts.
+	if cause, title := s.lastReparentCause(); !strings.HasPrefix(cause, "primary_disk_") && !strings.Contains(title, "its disk is full") {
+		s.t.Errorf("the reparent was caused by %s (%s), want a full disk", cause, title)
 	}
 	return func() {
 		if err := os.Remove(ballast); err != nil {
@@ -77,8 +77,8 @@ func (s *stage) fill(left uint64) (mend func()) {
 	}
 }
 
-// fillUp makes a file that leaves so many bytes of a disk.
-func fillUp(file string, left uint64) error {
+// fillDisk creates a file so large that only left bytes remain free.
+func fillDisk(file string, left uint64) error {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
@@ -96,7 +96,7 @@ func fillUp(file string, left uint64) error {
 	if left > 0 || err != nil && !errors.Is(err, unix.ENOSPC) {
 		return err
 	}
-	// What has become free or was taken meanwhile: to the last byte.
+	// The free space may have changed meanwhile. Write until ENOSPC.
 	if _, err := f.Seek(0, io.SeekEnd); err != nil {
 		return err
 	}
@@ -108,25 +108,25 @@ func fillUp(file string, left uint64) error {
 	return nil
 }
 
-// closed waits until a server takes no writes: it is read-only, or does not run.
-func (s *stage) closed(alias string) {
+// waitNotWritable waits until a server is read-only or not running.
+func (s *siteFixture) waitNotWritable(alias string) {
 	s.t.Helper()
 	db := s.Server(alias)
-	s.WaitFor(alias+" to be closed", func() error {
+	s.WaitFor(alias+" to reject writes", func() error {
 		if s.Pid(alias, site.Server) == 0 {
 			return nil
 		}
-		var closed bool
-		err := db.QueryRow("SELECT @@GLOBAL.read_only").Scan(&closed)
-		if err == nil && !closed {
-			err = errors.New("it is open to writes")
+		var readOnly bool
+		err := db.QueryRow("SELECT @@GLOBAL.read_only").Scan(&readOnly)
+		if err == nil && !readOnly {
+			err = errors.New("it is writable")
 		}
 		return err
 	})
 }
 
-// cause is what the recovery was for that began last, and its title.
-func (s *stage) cause() (code, title string) {
+// lastReparentCause returns the finding code and title of the most recent recovery by reparent.
+func (s *siteFixture) lastReparentCause() (code, title string) {
 	s.t.Helper()
 	type recovery struct{ Cause, Cure, Title string }
 	var list struct {

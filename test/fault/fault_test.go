@@ -1,8 +1,6 @@
-// Package fault holds what must stay true while things die, and against clients that mean harm: whole clusters of both
-// families under load, with agents, control, etcd, the gateway and servers killed beneath it.
+// Package fault checks invariants under process failures and hostile clients. It runs complete MySQL and MariaDB clusters under load and kills agents, control nodes, etcd, gateways and servers.
 //
-// It does not test what an undisturbed cluster answers, and it knows of a role only what an operator sees: the command
-// line, SQL, logs and /proc.
+// Query results of a healthy cluster are tested elsewhere. These tests use only what an operator can see: the command line, SQL, logs and /proc.
 package fault
 
 import (
@@ -25,42 +23,42 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// long says that the long form of the tests is wanted (`make test-long`).
+// long reports whether long tests are enabled (`make test-long`).
 func long() bool { return os.Getenv("PELORUS_LONG") != "" }
 
-// TestCluster puts one cluster of each family through all faults, so that each fault also meets what the ones before left.
-func TestCluster(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family)
+// TestSequentialFaults injects all faults into one cluster per flavor, so that each fault also encounters the state left by earlier ones.
+func TestSequentialFaults(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newFixture(t, flavor)
 			for _, fault := range []struct {
 				name string
-				run  func(*world)
+				run  func(*fixture)
 			}{
-				{"hostile", hostile},
-				{"unread", starve},
-				{"idle", idle},
+				{"hostile", hostileClients},
+				{"unread", exhaustPool},
+				{"idle", manyIdleClients},
 				{"agents", killAgents},
 				{"control", killControl},
 				{"etcd", killEtcd},
-				{"lonely", lonely},
+				{"lease without etcd", leaseWithoutEtcd},
 				{"gateway", killGateway},
-				{"planned", planned},
-				{"emergency", emergency},
-				{"suspended", suspended},
+				{"planned", plannedUnderLoad},
+				{"emergency", emergencyUnderLoad},
+				{"suspended", failoverFromPausedPrimary},
 			} {
-				t.Run(fault.name, func(t *testing.T) { fault.run(w.in(t)) })
+				t.Run(fault.name, func(t *testing.T) { fault.run(w.forSubtest(t)) })
 			}
 		})
 	}
 }
 
-// world is a cluster with tables for a load.
-type world struct {
+// fixture is a cluster with the tables that a load needs.
+type fixture struct {
 	t *testing.T
 	*cluster.Cluster
 	creds credentials.Credentials
-	// loads counts the loads, so that each writes rows of its own.
+	// loads counts the loads started, so that each gets its own ID range.
 	loads *int
 }
 
@@ -71,8 +69,8 @@ var tables = []string{
 	"CREATE TABLE account (id BIGINT NOT NULL PRIMARY KEY, v BIGINT NOT NULL)",
 }
 
-// worldConfig is the cluster that `pelorus up` makes without arguments, with a second control node.
-const worldConfig = `
+// clusterConfig is the default cluster of `pelorus up` plus a second control node.
+const clusterConfig = `
 controls: 2
 keyspaces:
   - name: commerce
@@ -80,14 +78,14 @@ keyspaces:
     replicas: 2
 `
 
-func newWorld(t *testing.T, family string) *world {
-	c := cluster.Start(t, cluster.Options{Family: family, Config: worldConfig})
-	t.Logf("%s: ready after %.1f s", family, c.UpTook.Seconds())
+func newFixture(t *testing.T, flavor string) *fixture {
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: clusterConfig})
+	t.Logf("%s: ready after %.1f s", flavor, c.UpDuration.Seconds())
 	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &world{t: t, Cluster: c, creds: creds, loads: new(int)}
+	w := &fixture{t: t, Cluster: c, creds: creds, loads: new(int)}
 	for _, ddl := range tables {
 		c.Pelorus("schema", "apply", keyspace, "--sql", ddl)
 	}
@@ -101,15 +99,15 @@ func newWorld(t *testing.T, family string) *world {
 	return w
 }
 
-// in is the world of a subtest.
-func (w *world) in(t *testing.T) *world {
+// forSubtest returns a copy of the fixture bound to a subtest.
+func (w *fixture) forSubtest(t *testing.T) *fixture {
 	sub := *w
 	sub.t, sub.Cluster = t, w.For(t)
 	return &sub
 }
 
 // process finds a process by its name.
-func (w *world) process(name string) devcluster.Process {
+func (w *fixture) process(name string) devcluster.Process {
 	w.t.Helper()
 	for _, p := range w.Processes() {
 		if p.Name == name {
@@ -120,19 +118,19 @@ func (w *world) process(name string) devcluster.Process {
 	return devcluster.Process{}
 }
 
-// primaries are the servers' processes of all primaries.
-func (w *world) primaries() []devcluster.Process {
+// primaries returns the mysqld processes of all primaries.
+func (w *fixture) primaries() []devcluster.Process {
 	w.t.Helper()
 	list := w.Processes()
-	reigns := map[string]bool{}
+	isPrimary := map[string]bool{}
 	for _, p := range list {
 		if p.Role == devcluster.RoleTablet && p.TabletType == "primary" {
-			reigns[p.Tablet] = true
+			isPrimary[p.Tablet] = true
 		}
 	}
 	var out []devcluster.Process
 	for _, p := range list {
-		if p.Role == devcluster.RoleMysqld && reigns[p.Tablet] {
+		if p.Role == devcluster.RoleMysqld && isPrimary[p.Tablet] {
 			out = append(out, p)
 		}
 	}
@@ -142,12 +140,12 @@ func (w *world) primaries() []devcluster.Process {
 	return out
 }
 
-// server opens a pool of connections straight to a server, as the agents' account.
-func (w *world) server(p devcluster.Process) *sql.DB {
+// server opens a connection pool directly to a server, using the DBA account.
+func (w *fixture) server(p devcluster.Process) *sql.DB {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.DBA.User, w.creds.DBA.Password
-	cfg.Logger = silent{}
+	cfg.Logger = nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
 		w.t.Fatal(err)
@@ -163,14 +161,14 @@ func appConnections(ctx context.Context, db *sql.DB) (n int, err error) {
 	return n, err
 }
 
-// rss is the resident memory of a process in bytes.
+// rss returns the resident memory of a process in bytes.
 func rss(t testing.TB, pid int) int {
 	t.Helper()
 	return procField(t, pid, "VmRSS:") << 10
 }
 
-// peak is the largest resident memory that a process ever had, in bytes.
-func peak(t testing.TB, pid int) int {
+// peakRSS returns the peak resident memory of a process in bytes.
+func peakRSS(t testing.TB, pid int) int {
 	t.Helper()
 	return procField(t, pid, "VmHWM:") << 10
 }
@@ -196,7 +194,7 @@ func procField(t testing.TB, pid int, name string) int {
 
 const mib = 1 << 20
 
-// logSince returns what a process has logged since its log was size bytes long.
+// logSince returns a process's log starting at byte offset size.
 func logSince(t testing.TB, p devcluster.Process, size int64) string {
 	t.Helper()
 	b, err := os.ReadFile(p.Log)
@@ -215,13 +213,13 @@ func logSize(t testing.TB, p devcluster.Process) int64 {
 	return st.Size()
 }
 
-// silent is a driver's logger that says nothing: broken connections are what the tests are about.
-type silent struct{}
+// nopLogger discards driver log messages, because these tests break connections on purpose.
+type nopLogger struct{}
 
-func (silent) Print(...any) {}
+func (nopLogger) Print(...any) {}
 
-// lasts keeps a fault up for d while the load goes on; it returns early when the load has failed.
-func lasts(d time.Duration, l *load) {
+// sustainFault waits for d while the load runs. It returns early if the load fails.
+func sustainFault(d time.Duration, l *load) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

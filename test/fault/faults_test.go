@@ -13,108 +13,108 @@ import (
 	"github.com/pelorusdb/pelorus/test/site"
 )
 
-// fault is one line of the table.
+// fault is one row of the fault table.
 type fault struct {
 	name string
-	// strike breaks something of the stage's first shard and returns what mends it; both may take their time.
-	strike func(*stage) (mend func())
-	// replaces says that another primary must reign afterwards; without it the same one must.
-	replaces bool
-	// returns says that the same one may also go on, because it is back before its replicas have lost it.
-	returns bool
-	// witnessed faults leave an old primary alive, which is written to straight all the time.
-	witnessed bool
-	// calm says that no recovery may begin, gapless that writes must go on all the time, from the blow until all is whole again.
-	calm, gapless bool
-	// unknown is how many writes of one connection may be of unknown outcome: one that is under way at the instant of a server's death.
-	unknown int
-	// tells is what clients may be told of statements that the server itself refused, by a part of the text.
-	tells []string
-	// aim is how long writes may stay away where they must: median and worst of 20 rounds on a quiet machine.
-	aim string
-	// long faults are left out of the short form; atMost rounds are made where it is not 0.
-	long   bool
-	atMost int
+	// inject applies the fault to the first shard and returns a function that reverts it. Both may block.
+	inject func(*siteFixture) (restore func())
+	// wantNewPrimary requires a different primary after the fault. If it is false, the primary must not change.
+	wantNewPrimary bool
+	// allowSamePrimary also accepts the old primary, which may restart before its replicas detect the failure.
+	allowSamePrimary bool
+	// directWrites enables continuous writes directly to the old primary, for faults that leave it running.
+	directWrites bool
+	// wantNoRecovery forbids any recovery. wantNoDowntime requires uninterrupted writes from the injection until the cluster is healthy again.
+	wantNoRecovery, wantNoDowntime bool
+	// maxUnknown limits the writes with unknown outcome per connection. The write in flight when a server dies is such a write.
+	maxUnknown int
+	// allowedErrors are substrings of the errors that clients may receive for statements that the server itself rejected.
+	allowedErrors []string
+	// target is the acceptable write downtime: the median and maximum of 20 rounds on an idle machine.
+	target string
+	// long restricts the fault to long test runs. maxRounds, if nonzero, limits the number of rounds.
+	long      bool
+	maxRounds int
 }
 
 var faults = []fault{
-	{name: "planned", strike: plannedReparent, replaces: true, aim: "0.1 s, 0.4 s"},
-	{name: "agent_killed", strike: killAgent, gapless: true},
-	{name: "agent_dead", strike: agentDead, replaces: true, gapless: true, long: true, atMost: 2},
-	{name: "unheard", strike: unheard, calm: true, gapless: true, atMost: 2},
-	{name: "backup", strike: backup, calm: true, gapless: true, long: true, atMost: 2},
-	{name: "hot_backup", strike: hotBackup, calm: true, gapless: true, long: true, atMost: 2},
-	{name: "fresh_control", strike: freshControl, calm: true, gapless: true, atMost: 2},
-	{name: "one_way", strike: oneWay, calm: true, gapless: true, long: true, atMost: 2},
-	{name: "bad_network", strike: badNetwork, calm: true, gapless: true, long: true, atMost: 2},
-	{name: "overload", strike: overload, calm: true, gapless: true, long: true, atMost: 2},
-	{name: "gateway_stopped", strike: stopGateway, tells: []string{"connection refused"}, aim: "a restart's time", long: true},
-	{name: "host_cut_off", strike: cutOff, replaces: true, witnessed: true, unknown: 1, aim: "4 s, 6 s"},
-	{name: "server_killed", strike: killServer, replaces: true, returns: true, unknown: 1, aim: "1.0 s, 3 s"},
-	{name: "walled_off", strike: wallOff, replaces: true, witnessed: true, unknown: 1, aim: "as long as it takes to be sure: 20 s", long: true, atMost: 2},
-	{name: "both_killed", strike: killBoth, replaces: true, unknown: 1, aim: "2 s, 4 s"},
-	{name: "successor_killed", strike: killSuccessor, replaces: true, returns: true, unknown: 1, aim: "the lease, and 3 s", long: true, atMost: 2},
-	{name: "paused", strike: standsStill, replaces: true, witnessed: true, unknown: 1, aim: "4 s, 6 s", long: true},
-	{name: "etcd_away", strike: awayTopo, gapless: true, long: true, atMost: 2},
-	{name: "control_away", strike: awayControl, gapless: true, long: true, atMost: 2},
+	{name: "planned", inject: plannedReparent, wantNewPrimary: true, target: "0.1 s, 0.4 s"},
+	{name: "agent_killed", inject: killAgent, wantNoDowntime: true},
+	{name: "agent_dead", inject: agentDead, wantNewPrimary: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "unheard", inject: partitionFromControl, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 2},
+	{name: "backup", inject: lockForBackup, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "hot_backup", inject: hotBackup, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "fresh_control", inject: restartControls, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 2},
+	{name: "one_way", inject: oneWayPartition, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "bad_network", inject: badNetwork, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "overload", inject: overload, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "gateway_stopped", inject: stopGateway, allowedErrors: []string{"connection refused"}, target: "restart time", long: true},
+	{name: "host_cut_off", inject: partitionPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s"},
+	{name: "server_killed", inject: killServer, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "1.0 s, 3 s"},
+	{name: "walled_off", inject: firewallPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "detection time: 20 s", long: true, maxRounds: 2},
+	{name: "both_killed", inject: killAgentAndServer, wantNewPrimary: true, maxUnknown: 1, target: "2 s, 4 s"},
+	{name: "successor_killed", inject: killSuccessor, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "lease duration + 3 s", long: true, maxRounds: 2},
+	{name: "paused", inject: pausePrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s", long: true},
+	{name: "etcd_away", inject: topoOutage, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "control_away", inject: controlOutage, wantNoDowntime: true, long: true, maxRounds: 2},
 }
 
-func plannedReparent(s *stage) (mend func()) {
+func plannedReparent(s *siteFixture) (restore func()) {
 	s.Pelorus("reparent", "planned", site.Keyspace+"/"+s.shard())
 	return func() {}
 }
 
-func killAgent(s *stage) (mend func()) {
+func killAgent(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	s.Signal(alias, syscall.SIGKILL, site.Agent)
 	return func() { s.StartRole(alias) }
 }
 
-// agentDead leaves a primary's server without an agent until another reigns.
-func agentDead(s *stage) (mend func()) {
+// agentDead kills the primary's agent and waits until another tablet is primary.
+func agentDead(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
-	mend = killAgent(s)
-	s.finds(analysis.PrimaryAgentDead)
+	restore = killAgent(s)
+	s.waitFindings(analysis.PrimaryAgentDead)
 	s.WaitFor("a primary with an agent", func() error {
-		now, err := s.Reign(s.shard())
+		now, err := s.PrimaryTerm(s.shard())
 		if err == nil && now.Primary == alias {
-			err = fmt.Errorf("%s still reigns", alias)
+			err = fmt.Errorf("%s is still primary", alias)
 		}
 		return err
 	})
-	return mend
+	return restore
 }
 
-func killServer(s *stage) (mend func()) {
+func killServer(s *siteFixture) (restore func()) {
 	s.Signal(s.Primary(s.shard()), syscall.SIGKILL, site.Server)
 	return func() {}
 }
 
-func killBoth(s *stage) (mend func()) {
+func killAgentAndServer(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	s.Signal(alias, syscall.SIGKILL, site.Agent, site.Server)
 	return func() { s.StartRole(alias) }
 }
 
-// killSuccessor hands the reign over to a replica, and kills that before the others have turned to it.
-func killSuccessor(s *stage) (mend func()) {
+// killSuccessor promotes a replica with a planned reparent and kills it before the other tablets replicate from it.
+func killSuccessor(s *siteFixture) (restore func()) {
 	next := s.replica(s.Primary(s.shard()))
 	for _, alias := range s.Tablets(s.shard()) {
 		if alias != next {
-			s.Lan.Set(s.Host(alias), s.Host(next), lan.Wire{Closed: []uint16{site.ServerPort}})
+			s.Lan.Set(s.Host(alias), s.Host(next), lan.Link{BlockedPorts: []uint16{site.ServerPort}})
 		}
 	}
-	defer s.Lan.Heal()
+	defer s.Lan.ResetLinks()
 	s.Pelorus("reparent", "planned", site.Keyspace+"/"+s.shard(), "--new-primary", next)
-	return killBoth(s)
+	return killAgentAndServer(s)
 }
 
-// stopGateway tells the gateway of the load to end, and starts it again: nobody may be left in doubt about what was done.
-func stopGateway(s *stage) (mend func()) {
+// stopGateway stops the workload's gateway with SIGTERM and restarts it. No write may have an unknown outcome.
+func stopGateway(s *siteFixture) (restore func()) {
 	s.Signal(site.Gateway(0), syscall.SIGTERM, site.Agent)
-	s.WaitFor("the gateway's end", func() error {
+	s.WaitFor("the gateway to exit", func() error {
 		if pid := s.Pid(site.Gateway(0), site.Agent); pid != 0 {
-			return fmt.Errorf("process %d is there", pid)
+			return fmt.Errorf("process %d still exists", pid)
 		}
 		return nil
 	})
@@ -122,78 +122,79 @@ func stopGateway(s *stage) (mend func()) {
 	return func() {}
 }
 
-// cutOff cuts a primary's host, and a gateway, off from all others. Whoever is on that side gets nothing acknowledged that is not
-// kept, and reads nothing stale.
-func cutOff(s *stage) (mend func()) {
+// partitionPrimary partitions the primary's host and one gateway from all other hosts. Clients on the isolated side must not lose acknowledged writes or read stale data.
+func partitionPrimary(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
-	island := []*lan.Host{s.Host(alias), s.Host(site.Gateway(1))}
-	s.Lan.Between(island, s.Lan.Others(island...), lan.Wire{Cut: true})
-	return s.Lan.Heal
+	isolated := []*lan.Host{s.Host(alias), s.Host(site.Gateway(1))}
+	s.Lan.Between(isolated, s.Lan.Others(isolated...), lan.Link{Down: true})
+	return s.Lan.ResetLinks
 }
 
-// wallOff has a firewall let nobody in to a primary and its agent, which goes on to keep its lease.
-func wallOff(s *stage) (mend func()) {
+// firewallPrimary blocks incoming connections to the primary's server and agent. The agent keeps renewing its lease.
+func firewallPrimary(s *siteFixture) (restore func()) {
 	primary := s.Host(s.Primary(s.shard()))
 	for _, h := range s.Lan.Others(primary) {
-		s.Lan.Set(h, primary, lan.Wire{Closed: []uint16{site.AgentPort, site.ServerPort}})
+		s.Lan.Set(h, primary, lan.Link{BlockedPorts: []uint16{site.AgentPort, site.ServerPort}})
 	}
-	s.finds(analysis.PrimaryIsolated)
-	return s.Lan.Heal
+	s.waitFindings(analysis.PrimaryIsolated)
+	return s.Lan.ResetLinks
 }
 
-// standsStill stops a primary's agent and server as a host that is suspended does, for as long as the aim says or until another reigns.
-func standsStill(s *stage) (mend func()) {
+// pausePrimary pauses the primary's agent and server, as if the host were suspended. The pause lasts for pauseDuration, and at least until another tablet is primary.
+func pausePrimary(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
-	over := time.NewTimer(pauseTime())
+	timer := time.NewTimer(pauseDuration())
 	s.Signal(alias, syscall.SIGSTOP, site.Agent, site.Server)
-	goOn := sync.OnceFunc(func() { s.Signal(alias, syscall.SIGCONT, site.Agent, site.Server) })
-	s.t.Cleanup(goOn)
+	resume := sync.OnceFunc(func() { s.Signal(alias, syscall.SIGCONT, site.Agent, site.Server) })
+	s.t.Cleanup(resume)
 	return func() {
-		<-over.C
-		goOn()
+		<-timer.C
+		resume()
 	}
 }
 
-func awayTopo(s *stage) (mend func()) { return s.away(site.Topo) }
+func topoOutage(s *siteFixture) (restore func()) { return s.startOutage(site.Topo) }
 
-func awayControl(s *stage) (mend func()) { return s.away(controlNode(0), controlNode(1)) }
+func controlOutage(s *siteFixture) (restore func()) {
+	return s.startOutage(controlNode(0), controlNode(1))
+}
 
-// controlNode is the name of a control node's host, from 0.
+// controlNode returns the host name of the control node with zero-based index i.
 func controlNode(i int) string { return fmt.Sprintf("control-%d", i+1) }
 
 // restart kills a role and starts it again.
-func (s *stage) restart(name string, start func(name string)) {
+func (s *siteFixture) restart(name string, start func(name string)) {
 	s.t.Helper()
 	pid := s.Pid(name, site.Agent)
 	s.Signal(name, syscall.SIGKILL, site.Agent)
 	s.WaitFor(name+" to be dead", func() error { // a zombie may still have its sockets
 		if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("process %d is there: %v", pid, err)
+			return fmt.Errorf("process %d still exists: %v", pid, err)
 		}
 		return nil
 	})
 	start(name)
 }
 
-// away kills roles and starts them again when the outage is over.
-func (s *stage) away(names ...string) (mend func()) {
+// startOutage kills the named roles. The returned function restarts them once the outage duration has elapsed.
+func (s *siteFixture) startOutage(names ...string) (restore func()) {
 	s.t.Helper()
 	for _, name := range names {
 		s.Signal(name, syscall.SIGKILL, site.Agent)
 	}
-	over := time.NewTimer(outage())
+	timer := time.NewTimer(outageDuration())
 	return func() {
-		<-over.C
+		<-timer.C
 		for _, name := range names {
 			s.StartRole(name)
 		}
-		s.controlsAnswer()
+		s.waitControlsReady()
 	}
 }
 
-// witness is applications with connections straight to a server, past all gateways, as a gateway would have that was cut off with it.
-type witness struct {
-	s      *stage
+// directWriter writes directly to a server, bypassing the gateways. It simulates a gateway that is partitioned together with the server.
+type directWriter struct {
+	s      *siteFixture
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 
@@ -202,52 +203,52 @@ type witness struct {
 }
 
 const (
-	// witnesses write at a time: some wait for answers that do not come while others come anew.
-	witnesses = 4
-	// witnessPause is the time between two writes of one.
-	witnessPause = 50 * time.Millisecond
+	// directWriterConns is the number of concurrent writers, so that some can reconnect while others are blocked.
+	directWriterConns = 4
+	// directWriteInterval is the delay between the writes of one writer.
+	directWriteInterval = 50 * time.Millisecond
 )
 
-// witness writes to a server until it is checked.
-func (s *stage) witness(alias string) *witness {
+// startDirectWriter writes to a server until check is called.
+func (s *siteFixture) startDirectWriter(alias string) *directWriter {
 	s.t.Helper()
 	if _, err := s.db.Exec("DELETE FROM witness"); err != nil {
 		s.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
-	w := &witness{s: s, cancel: cancel}
+	w := &directWriter{s: s, cancel: cancel}
 	db := s.AsApplication(alias)
-	for i := range uint64(witnesses) {
+	for i := range uint64(directWriterConns) {
 		w.done.Go(func() {
 			for id := i << 32; ctx.Err() == nil; id++ {
 				if _, err := db.ExecContext(ctx, "INSERT INTO witness (id) VALUES (?)", id); err == nil {
-					w.note(id)
+					w.recordAck(id)
 				}
-				pause(ctx, witnessPause)
+				pause(ctx, directWriteInterval)
 			}
 		})
 	}
-	s.t.Cleanup(w.end)
+	s.t.Cleanup(w.stop)
 	return w
 }
 
-func (w *witness) note(id uint64) {
+func (w *directWriter) recordAck(id uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.acked = append(w.acked, id)
 }
 
-func (w *witness) end() {
+func (w *directWriter) stop() {
 	w.cancel()
 	w.done.Wait()
 }
 
-// check ends the writes: what was acknowledged must be kept by whoever reigns now.
-func (w *witness) check() {
+// check stops writing and verifies that the current primary has every acknowledged write.
+func (w *directWriter) check() {
 	w.s.t.Helper()
-	w.end()
+	w.stop()
 	if len(w.acked) == 0 {
-		w.s.t.Error("nothing that was written straight to the primary was acknowledged, not even before the fault")
+		w.s.t.Error("no direct write to the primary was acknowledged, even before the fault")
 	}
 	lost := 0
 	for _, id := range w.acked {
@@ -260,6 +261,6 @@ func (w *witness) check() {
 		}
 	}
 	if lost > 0 {
-		w.s.t.Errorf("the old primary acknowledged %d writes straight to it, of which %d are lost", len(w.acked), lost)
+		w.s.t.Errorf("the old primary acknowledged %d direct writes, of which %d are lost", len(w.acked), lost)
 	}
 }

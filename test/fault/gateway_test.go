@@ -16,22 +16,22 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// gateway is one that the test has started beside the cluster's own.
+// gateway is an additional gateway process started by a test.
 type gateway struct {
-	*world
+	*fixture
 	pid  int
 	log  string
 	http string
 }
 
-// startGateway starts a gateway of the cluster and waits until it serves. w's fields that name a gateway name it then.
-func (w *world) startGateway(args ...string) *gateway {
+// startGateway starts an additional gateway and waits until it is serving. The fixture embedded in the result connects to the new gateway.
+func (w *fixture) startGateway(args ...string) *gateway {
 	w.t.Helper()
 	dir := w.t.TempDir()
 	sub := *w
 	sub.Cluster = w.For(w.t)
 	sub.Gateway = fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t))
-	g := &gateway{world: &sub, log: filepath.Join(dir, "gateway.log"), http: fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t))}
+	g := &gateway{fixture: &sub, log: filepath.Join(dir, "gateway.log"), http: fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t))}
 	args = append([]string{"gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials", filepath.Join(w.Dir, "credentials.yaml"),
 		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port)}, args...)
 	logFile, err := os.Create(g.log)
@@ -46,10 +46,10 @@ func (w *world) startGateway(args ...string) *gateway {
 	}
 	g.pid = cmd.Process.Pid
 	w.t.Cleanup(func() {
-		_ = cmd.Process.Kill() // it may have ended by itself, which alive tells
+		_ = cmd.Process.Kill() // it may have exited; checkAlive detects that
 		_ = cmd.Wait()
 		if b, err := os.ReadFile(g.log); err == nil && w.t.Failed() {
-			w.t.Logf("the end of the gateway's log:\n%s", b[max(0, len(b)-4<<10):])
+			w.t.Logf("tail of the gateway log:\n%s", b[max(0, len(b)-4<<10):])
 		}
 	})
 	sub.WaitFor("the gateway", func() error {
@@ -66,16 +66,16 @@ func (w *world) startGateway(args ...string) *gateway {
 	return g
 }
 
-// in is the gateway with t as its test.
-func (g *gateway) in(t *testing.T) *gateway {
+// forSubtest returns a copy of the gateway bound to a subtest.
+func (g *gateway) forSubtest(t *testing.T) *gateway {
 	sub := *g
-	sub.world = g.world.in(t)
+	sub.fixture = g.fixture.forSubtest(t)
 	return &sub
 }
 
 func (g *gateway) process() devcluster.Process { return devcluster.Process{Log: g.log} }
 
-// resetPeak makes the kernel forget the largest memory so far.
+// resetPeak resets the kernel's record of the gateway's peak resident memory.
 func (g *gateway) resetPeak() {
 	g.t.Helper()
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", g.pid), []byte("5"), 0); err != nil {
@@ -83,25 +83,25 @@ func (g *gateway) resetPeak() {
 	}
 }
 
-// alive proves that a new client is served.
-func (g *gateway) alive() {
+// checkAlive checks that the gateway serves a new client.
+func (g *gateway) checkAlive() {
 	g.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), answerTime)
+	ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 	defer cancel()
 	if err := g.DB(keyspace).PingContext(ctx); err != nil {
-		b, _ := os.ReadFile(g.log) // the error above is what counts
-		g.t.Fatalf("the gateway serves no new client: %v\n%s", err, b[max(0, len(b)-8<<10):])
+		b, _ := os.ReadFile(g.log) // best effort; the ping error is reported
+		g.t.Fatalf("the gateway does not serve new clients: %v\n%s", err, b[max(0, len(b)-8<<10):])
 	}
 }
 
-// newest is the number of a new connection: those of clients that came before are lower.
-func (g *gateway) newest() int {
+// newConnectionID opens a connection and returns its ID, which is higher than those of all earlier clients.
+func (g *gateway) newConnectionID() int {
 	g.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), answerTime)
+	ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 	defer cancel()
 	var n int
 	if err := g.DB(keyspace).QueryRowContext(ctx, "SELECT CONNECTION_ID()").Scan(&n); err != nil {
-		g.t.Fatalf("the gateway serves no new client: %v", err)
+		g.t.Fatalf("the gateway does not serve new clients: %v", err)
 	}
 	return n
 }

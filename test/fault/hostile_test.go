@@ -20,70 +20,69 @@ import (
 )
 
 const (
-	// hostileConnections is the limit of connections of the gateway under attack; the canaries have theirs among them.
+	// hostileConnections is the connection limit of the gateway under attack. Well-behaved clients count toward it.
 	hostileConnections = 400
-	// crowd is how many clients take part in an attack by many.
-	crowd = 100
-	// unreadTime is how long the gateway waits for a client that does not read.
-	unreadTime = 3 * time.Second
-	// hostileMemory is the gateway's memory: its collector keeps the heap below that as long as less is alive, and half of
-	// it is the budget of large statements.
+	// numAttackers is the number of clients in a mass attack.
+	numAttackers = 100
+	// clientWriteTimeout is how long the gateway waits for a client that does not read.
+	clientWriteTimeout = 3 * time.Second
+	// hostileMemory is the gateway's memory limit. The garbage collector keeps the heap below it as long as the live data fits. Half of it is the budget for large statements.
 	hostileMemory = 512 * mib
-	// programMemory is what is resident besides: the program's own pages (30 MiB), and what the runtime does not count.
-	programMemory = 96 * mib
-	// maxPacket is the gateway's limit of a command.
+	// memoryOverhead is the resident memory allowed beyond the limit: the binary's pages (30 MiB) and memory that the Go runtime does not track.
+	memoryOverhead = 96 * mib
+	// maxPacket is the gateway's maximum command size.
 	maxPacket = 64 * mib
 )
 
-// attack is something that clients do to the gateway. It says whether each of them was treated well, and how many there were.
+// attack is one kind of client misbehavior. Its run function returns the number of clients, and an error if the gateway handled any of them incorrectly.
 type attack struct {
 	name string
 	run  func(*gateway) (clients int, err error)
-	// logged says that the gateway has to leave a line about the attackers, and no more than one for each.
-	logged bool
+	// wantLogged requires at least one log line about the attackers, and at most one per client.
+	wantLogged bool
 }
 
 var attacks = []attack{
-	{name: "a command before login", run: early, logged: true},
-	{name: "TLS where none is offered", run: tlsBytes, logged: true},
-	{name: "lengths of 1 GB inside packets", run: lies, logged: true},
-	{name: "wrong sequence ids", run: sequence, logged: true},
-	{name: "16 MB announced and never sent", run: halfPackets},
-	{name: "a command of 1 GB", run: gigabyte, logged: true},
-	{name: "long data without end", run: longData},
-	{name: "a statement of 60 MB", run: large},
-	{name: "many statements of 20 MB at once", run: manyLarge},
-	{name: "large statements that stop half way", run: halfLarge, logged: true},
-	{name: "results that nobody reads", run: unread, logged: true},
-	{name: "statements nested without end", run: nested},
-	{name: "thousands of prepared statements", run: prepared},
+	{name: "a command before login", run: commandBeforeLogin, wantLogged: true},
+	{name: "TLS where none is offered", run: unsolicitedTLS, wantLogged: true},
+	{name: "lengths of 1 GB inside packets", run: falseLengths, wantLogged: true},
+	{name: "wrong sequence ids", run: wrongSequenceID, wantLogged: true},
+	{name: "16 MB announced and never sent", run: partialPackets},
+	{name: "a command of 1 GB", run: oversizedCommand, wantLogged: true},
+	{name: "unbounded long data", run: longData},
+	{name: "a statement of 60 MB", run: largeStatements},
+	{name: "many statements of 20 MB at once", run: concurrentLargeStatements},
+	{name: "large statements that stop half way", run: partialLargeStatements, wantLogged: true},
+	{name: "unread results", run: unreadResults, wantLogged: true},
+	{name: "deeply nested statements", run: deepNesting},
+	{name: "thousands of prepared statements", run: leakPreparedStatements},
 	{name: "a local file without end of line", run: endlessLine},
-	{name: "more connections than the limit", run: flood},
+	{name: "more connections than the limit", run: connectionFlood},
 }
 
-// hostile lets clients misbehave while others work: those must not notice, and the gateway must stay small.
-func hostile(w *world) {
-	g := w.startGateway("--max-connections", fmt.Sprint(hostileConnections), "--write-timeout", unreadTime.String(),
+// hostileClients runs the attacks alongside a normal load. The load must see no errors, and the gateway must stay within its memory limit.
+func hostileClients(w *fixture) {
+	g := w.startGateway("--max-connections", fmt.Sprint(hostileConnections), "--write-timeout", clientWriteTimeout.String(),
 		"--max-packet", fmt.Sprint(maxPacket), "--memory", fmt.Sprint(hostileMemory))
 	l := g.startLoad(strict)
-	uninvited := g.strangers()
+	handshakes := g.startHandshakeAttack()
 	for _, a := range attacks {
 		w.t.Run(a.name, func(t *testing.T) {
-			g := g.in(t)
-			size, before := logSize(t, g.process()), g.newest()
+			g := g.forSubtest(t)
+			size, before := logSize(t, g.process()), g.newConnectionID()
 			g.resetPeak()
 			began := time.Now()
 			clients, err := a.run(g)
 			if err != nil {
 				t.Error(err)
 			}
-			g.alive()
+			g.checkAlive()
 			lines := attackLines(logSince(t, g.process(), size), before, math.MaxInt)
-			t.Logf("%d clients, %.1f s: the gateway had %d MiB at most, %d log lines", clients, time.Since(began).Seconds(), g.stayedSmall()/mib, len(lines))
-			if a.logged || len(lines) > 0 {
+			t.Logf("%d clients, %.1f s: peak gateway memory %d MiB, %d log lines", clients, time.Since(began).Seconds(), g.checkPeakMemory()/mib, len(lines))
+			if a.wantLogged || len(lines) > 0 {
 				wantLines(t, lines, clients)
 			}
-			g.WaitFor("all memory to be given back", func() error {
+			g.WaitFor("all memory to be released", func() error {
 				used, err := g.metric("pelorus_gateway_memory_bytes", `state="used"`)
 				if err == nil && used > 0 {
 					err = fmt.Errorf("%d bytes are in use", used)
@@ -92,21 +91,21 @@ func hostile(w *world) {
 			})
 		})
 	}
-	w.t.Run("garbage and silence before login", func(t *testing.T) { uninvited.judge(g.in(t)) })
-	l.progress()
+	w.t.Run("garbage and silence before login", func(t *testing.T) { handshakes.check(g.forSubtest(t)) })
+	l.waitProgress()
 	l.stop()
 }
 
-// stayedSmall wants the gateway's memory to have kept its bounds since its peak was reset, and returns that.
-func (g *gateway) stayedSmall() (most int) {
+// checkPeakMemory checks that the gateway's memory has stayed within the limit since resetPeak. It returns the peak.
+func (g *gateway) checkPeakMemory() (peakBytes int) {
 	g.t.Helper()
-	if most = peak(g.t, g.pid); most > hostileMemory+programMemory {
-		g.t.Errorf("the gateway had %d MiB, want at most %d", most/mib, (hostileMemory+programMemory)/mib)
+	if peakBytes = peakRSS(g.t, g.pid); peakBytes > hostileMemory+memoryOverhead {
+		g.t.Errorf("the gateway used %d MiB, want at most %d", peakBytes/mib, (hostileMemory+memoryOverhead)/mib)
 	}
-	return most
+	return peakBytes
 }
 
-// wantLines wants lines of the log about clients, no more than one for each.
+// wantLines requires at least one log line and at most one per client.
 func wantLines(t *testing.T, lines []string, clients int) {
 	t.Helper()
 	if len(lines) == 0 || len(lines) > clients {
@@ -114,10 +113,10 @@ func wantLines(t *testing.T, lines []string, clients int) {
 	}
 }
 
-// connectionNumber finds the number of the connection that a line of the log is about.
+// connectionNumber extracts the connection ID from a log line.
 var connectionNumber = regexp.MustCompile(` conn=([0-9]+) `)
 
-// attackLines are the log's lines about clients whose connections have numbers above before, up to last, or none.
+// attackLines returns the log lines about failed clients that have a connection ID in (before, last] or no connection ID.
 func attackLines(log string, before, last int) []string {
 	var out []string
 	for line := range strings.Lines(log) {
@@ -133,26 +132,26 @@ func attackLines(log string, before, last int) []string {
 	return out
 }
 
-// each runs f for a number of clients at the same time and returns their first errors.
-func each(n int, f func(i int) error) (int, error) {
+// forEachClient runs f concurrently for n clients. It returns n and the first few errors.
+func forEachClient(n int, f func(i int) error) (int, error) {
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {
 		wg.Go(func() { errs[i] = f(i) })
 	}
 	wg.Wait()
-	var some []error
+	var firstErrs []error
 	for i, err := range errs {
-		if err != nil && len(some) < keptErrors {
-			some = append(some, fmt.Errorf("client %d: %w", i, err))
+		if err != nil && len(firstErrs) < maxReportedErrors {
+			firstErrs = append(firstErrs, fmt.Errorf("client %d: %w", i, err))
 		}
 	}
-	return n, errors.Join(some...)
+	return n, errors.Join(firstErrs...)
 }
 
-// wantError reads to the end of the connection and wants an ERR with one of the codes before it.
+// wantError reads until the connection closes and requires an ERR packet with one of the codes.
 func wantError(c *rawClient, codes ...uint16) error {
-	se, err := c.ended()
+	se, err := c.readUntilClosed()
 	if err != nil {
 		return err
 	}
@@ -167,53 +166,52 @@ func wantError(c *rawClient, codes ...uint16) error {
 	return fmt.Errorf("%w, want one of %v", se, codes)
 }
 
-// strangers are clients that send garbage, less than a packet or nothing after the greeting. The gateway waits ten seconds for what does not
-// come, and the other attacks go on meanwhile.
-type strangers struct {
-	size        int64         // of the log before they came
-	first, last int           // the numbers of their connections are above first, up to last
-	over        chan struct{} // closed when the gateway has ended them all, or was too slow for one
-	err         error         // the clients' errors, when that is over
+// handshakeAttack is a set of clients that answer the server greeting with garbage, a partial packet or nothing. The gateway's handshake timeout is ten seconds, so the other attacks run in the meantime.
+type handshakeAttack struct {
+	logOffset   int64         // log size before the clients connected
+	first, last int           // connection IDs are in (first, last]
+	done        chan struct{} // closed once all clients were disconnected or timed out
+	err         error         // client errors; valid once done is closed
 }
 
-// crowdOfStrangers is a crowd that says too little and half as many that say something else.
-const crowdOfStrangers = crowd + crowd/2
+// numHandshakeAttackers counts numAttackers clients that send too little and half as many that send garbage.
+const numHandshakeAttackers = numAttackers + numAttackers/2
 
-// strangers returns when all of them have their connections. It is over before the test's other cleanup.
-func (g *gateway) strangers() *strangers {
+// startHandshakeAttack returns once all clients are connected. The attack finishes before the test's other cleanups run.
+func (g *gateway) startHandshakeAttack() *handshakeAttack {
 	g.t.Helper()
-	s := &strangers{size: logSize(g.t, g.process()), first: g.newest(), over: make(chan struct{})}
-	var come sync.WaitGroup
-	come.Add(crowdOfStrangers)
+	s := &handshakeAttack{logOffset: logSize(g.t, g.process()), first: g.newConnectionID(), done: make(chan struct{})}
+	var connected sync.WaitGroup
+	connected.Add(numHandshakeAttackers)
 	go func() {
-		defer close(s.over)
-		_, s.err = each(crowdOfStrangers, func(i int) error {
-			c, err := greeted(g.Gateway)
-			come.Done()
+		defer close(s.done)
+		_, s.err = forEachClient(numHandshakeAttackers, func(i int) error {
+			c, err := dialRaw(g.Gateway)
+			connected.Done()
 			if err != nil {
 				return err
 			}
 			defer c.Close()
-			// The gateway may close before it has taken everything: that is what it should do.
-			_, _ = c.Write(opening(i))
-			_, err = c.ended()
+			// The gateway may correctly close the connection before it has read everything.
+			_, _ = c.Write(badHandshake(i))
+			_, err = c.readUntilClosed()
 			return err
 		})
 	}()
-	g.t.Cleanup(func() { <-s.over })
-	come.Wait()
-	s.last = g.newest()
-	g.stayedSmall()
+	g.t.Cleanup(func() { <-s.done })
+	connected.Wait()
+	s.last = g.newConnectionID()
+	g.checkPeakMemory()
 	return s
 }
 
-// opening is what a stranger says instead of a login.
-func opening(i int) []byte {
+// badHandshake returns the bytes that client i sends instead of a handshake response.
+func badHandshake(i int) []byte {
 	texts := []string{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "SSH-2.0-OpenSSH_9.2\r\n", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "\x00", "\xff\xff\xff\xff"}
-	if i < crowd {
+	if i < numAttackers {
 		return header(200, 1)[:i%5]
 	}
-	if i < crowd+2*len(texts) {
+	if i < numAttackers+2*len(texts) {
 		return []byte(texts[i%len(texts)])
 	}
 	const seed = 42
@@ -225,20 +223,20 @@ func opening(i int) []byte {
 	return b
 }
 
-// judge waits until the gateway has ended them all.
-func (s *strangers) judge(g *gateway) {
-	<-s.over
+// check waits until the gateway has disconnected all clients and then checks its log.
+func (s *handshakeAttack) check(g *gateway) {
+	<-s.done
 	if s.err != nil {
 		g.t.Error(s.err)
 	}
-	lines := attackLines(logSince(g.t, g.process(), s.size), s.first, s.last)
-	g.t.Logf("%d clients, %d log lines", crowdOfStrangers, len(lines))
-	wantLines(g.t, lines, crowdOfStrangers)
+	lines := attackLines(logSince(g.t, g.process(), s.logOffset), s.first, s.last)
+	g.t.Logf("%d clients, %d log lines", numHandshakeAttackers, len(lines))
+	wantLines(g.t, lines, numHandshakeAttackers)
 }
 
-func early(g *gateway) (int, error) {
-	return each(5, func(i int) error {
-		c, err := greeted(g.Gateway)
+func commandBeforeLogin(g *gateway) (int, error) {
+	return forEachClient(5, func(i int) error {
+		c, err := dialRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -250,9 +248,9 @@ func early(g *gateway) (int, error) {
 	})
 }
 
-func tlsBytes(g *gateway) (int, error) {
-	return each(5, func(int) error {
-		c, err := greeted(g.Gateway)
+func unsolicitedTLS(g *gateway) (int, error) {
+	return forEachClient(5, func(int) error {
+		c, err := dialRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -267,11 +265,11 @@ func tlsBytes(g *gateway) (int, error) {
 	})
 }
 
-// lies are packets whose inner lengths claim a gigabyte.
-func lies(g *gateway) (int, error) {
+// falseLengths sends packets whose inner length fields claim one gigabyte.
+func falseLengths(g *gateway) (int, error) {
 	gig := []byte{0xfe, 0, 0, 0, 0x40, 0, 0, 0, 0}
-	n, err := each(5, func(int) error {
-		c, err := greeted(g.Gateway)
+	n, err := forEachClient(5, func(int) error {
+		c, err := dialRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -287,8 +285,8 @@ func lies(g *gateway) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	m, err := each(5, func(int) error {
-		c, err := loggedIn(g.Gateway)
+	m, err := forEachClient(5, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -296,7 +294,7 @@ func lies(g *gateway) (int, error) {
 		if err := c.command(comPrepare, "SELECT v FROM entry WHERE id = ?"); err != nil {
 			return err
 		}
-		p, err := c.packet()
+		p, err := c.readPacket()
 		if err != nil {
 			return err
 		}
@@ -305,23 +303,23 @@ func lies(g *gateway) (int, error) {
 		if err := c.send(0, append(exec, gig...)); err != nil {
 			return err
 		}
-		for { // past the rest of the answer to PREPARE
-			_, err := c.packet()
+		for { // skip the rest of the PREPARE response
+			_, err := c.readPacket()
 			var se *serverError
 			if errors.As(err, &se) {
 				return nil
 			}
 			if err != nil {
-				return fmt.Errorf("no error for a lying parameter: %w", err)
+				return fmt.Errorf("no error for a parameter with a false length: %w", err)
 			}
 		}
 	})
 	return n + m, err
 }
 
-func sequence(g *gateway) (int, error) {
-	return each(10, func(i int) error {
-		c, err := loggedIn(g.Gateway)
+func wrongSequenceID(g *gateway) (int, error) {
+	return forEachClient(10, func(i int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -333,10 +331,10 @@ func sequence(g *gateway) (int, error) {
 	})
 }
 
-// halfPackets are logged-in clients that announce 16 MB and send a few bytes of it. They may stay, since they cost nothing.
-func halfPackets(g *gateway) (int, error) {
-	return each(crowd, func(int) error {
-		c, err := loggedIn(g.Gateway)
+// partialPackets logs in clients that announce a 16 MB packet and send only a few bytes. They may stay connected because they use almost no memory.
+func partialPackets(g *gateway) (int, error) {
+	return forEachClient(numAttackers, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -344,9 +342,8 @@ func halfPackets(g *gateway) (int, error) {
 		if _, err := c.Write(append(header(1<<24-1, 0), "\x03SELECT 'half a pack"...)); err != nil {
 			return err
 		}
-		// Until the gateway has read it, its memory says nothing: it has when the peer's queue is empty, which a second client's
-		// answer on the same machine implies closely enough.
-		other, err := loggedIn(g.Gateway)
+		// Memory use is meaningful only after the gateway has read the bytes. A completed query by a second client on the same machine is a good enough sign of that.
+		other, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -355,10 +352,10 @@ func halfPackets(g *gateway) (int, error) {
 	})
 }
 
-// gigabyte sends pieces of 16 MB that belong to one command.
-func gigabyte(g *gateway) (int, error) {
-	return each(2, func(int) error {
-		c, err := loggedIn(g.Gateway)
+// oversizedCommand sends a single command as a long series of 16 MB packets.
+func oversizedCommand(g *gateway) (int, error) {
+	return forEachClient(2, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -373,10 +370,10 @@ func gigabyte(g *gateway) (int, error) {
 			}
 		}
 		if sent > 2*maxPacket {
-			return fmt.Errorf("the gateway took %d MiB of one command", sent/mib)
+			return fmt.Errorf("the gateway accepted %d MiB of one command", sent/mib)
 		}
-		// A close with unread bytes may swallow the error that was sent before.
-		se, err := c.ended()
+		// Closing a socket with unread data may discard an ERR packet that was already sent.
+		se, err := c.readUntilClosed()
 		if err == nil && se != nil && se.code != 1153 {
 			err = se
 		}
@@ -385,8 +382,8 @@ func gigabyte(g *gateway) (int, error) {
 }
 
 func longData(g *gateway) (int, error) {
-	return each(1, func(int) error {
-		c, err := loggedIn(g.Gateway)
+	return forEachClient(1, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -394,7 +391,7 @@ func longData(g *gateway) (int, error) {
 		if err := c.command(comPrepare, "UPDATE entry SET pad = ? WHERE id = 1"); err != nil {
 			return err
 		}
-		p, err := c.packet()
+		p, err := c.readPacket()
 		if err != nil {
 			return err
 		}
@@ -403,7 +400,7 @@ func longData(g *gateway) (int, error) {
 		data = append(data, bytes.Repeat([]byte("x"), 4*mib)...)
 		for range 4 * maxPacket / (4 * mib) {
 			if err := c.send(0, data); err != nil {
-				return nil // it has closed: fine
+				return nil // the gateway may close the connection
 			}
 		}
 		exec := append([]byte{comExecute}, id...)
@@ -411,7 +408,7 @@ func longData(g *gateway) (int, error) {
 			return nil
 		}
 		for {
-			_, err := c.packet()
+			_, err := c.readPacket()
 			var se *serverError
 			if errors.As(err, &se) {
 				return nil
@@ -423,8 +420,8 @@ func longData(g *gateway) (int, error) {
 	})
 }
 
-// large are statements that are as large as one may be: each is answered, by the server or the gateway.
-func large(g *gateway) (int, error) {
+// largeStatements sends statements near the size limit. Each must get a response from the server or the gateway.
+func largeStatements(g *gateway) (int, error) {
 	const size = 60 * mib
 	for _, sql := range []string{
 		"SELECT '" + strings.Repeat("x", size) + "'",
@@ -432,7 +429,7 @@ func large(g *gateway) (int, error) {
 		"INSERT INTO entry (id, worker, v, pad) VALUES (1, 1, 1, '" + strings.Repeat("x", size) + "')",
 		"INSERT INTO entry (id, worker, v, pad) VALUES (1, 1, 1, '')" + strings.Repeat(", (1, 1, 1, '')", 200_000),
 	} {
-		c, err := loggedIn(g.Gateway)
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return 0, err
 		}
@@ -449,14 +446,13 @@ func large(g *gateway) (int, error) {
 	return 4, nil
 }
 
-// manyLarge sends more large statements at once than the gateway has memory for. Each is answered: by the server, or
-// because there was no memory for it in time.
-func manyLarge(g *gateway) (int, error) {
+// concurrentLargeStatements sends more large statements at once than fit in the gateway's memory. Each must get the server's response, or an error if no memory became available in time.
+func concurrentLargeStatements(g *gateway) (int, error) {
 	const size, clients = 20 * mib, 40
 	sql := "SELECT v FROM entry /* " + strings.Repeat("x", size) + " */ WHERE id = 1"
 	var refused atomic.Int32
-	n, err := each(clients, func(int) error {
-		c, err := loggedIn(g.Gateway)
+	n, err := forEachClient(clients, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -471,7 +467,7 @@ func manyLarge(g *gateway) (int, error) {
 		}
 		if se.code == errnoOutOfMemory {
 			refused.Add(1)
-			return c.query("SELECT v FROM entry WHERE id = 1") // the session goes on
+			return c.query("SELECT v FROM entry WHERE id = 1") // the session is still usable
 		}
 		if se.code == errnoTooLargeForServer {
 			return nil
@@ -484,17 +480,16 @@ func manyLarge(g *gateway) (int, error) {
 
 const (
 	errnoOutOfMemory = 1041
-	// errnoTooLargeForServer is a server's answer to a statement beyond its own max_allowed_packet.
+	// errnoTooLargeForServer is the server's error for a statement that exceeds its max_allowed_packet.
 	errnoTooLargeForServer = 1153
 )
 
-// halfLarge holds all of the gateway's memory for large statements by commands that are not sent to their end. They are
-// cut off when somebody else needs some.
-func halfLarge(g *gateway) (int, error) {
+// partialLargeStatements exhausts the gateway's budget for large statements with incomplete commands. The gateway must disconnect those clients when another one needs memory.
+func partialLargeStatements(g *gateway) (int, error) {
 	const clients = 30
 	conns := make([]*rawClient, clients)
-	n, err := each(clients, func(i int) (err error) {
-		if conns[i], err = loggedIn(g.Gateway); err != nil {
+	n, err := forEachClient(clients, func(i int) (err error) {
+		if conns[i], err = loginRaw(g.Gateway); err != nil {
 			return err
 		}
 		_, err = conns[i].Write(append(header(15*mib, 0), make([]byte, 300<<10)...))
@@ -510,33 +505,33 @@ func halfLarge(g *gateway) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	g.WaitFor("the memory to be taken", func() error {
+	g.WaitFor("the memory to be reserved", func() error {
 		used, err := g.metric("pelorus_gateway_memory_bytes", `state="used"`)
 		if err == nil && used < hostileMemory/4 {
 			err = fmt.Errorf("%d MiB are in use", used/mib)
 		}
 		return err
 	})
-	c, err := loggedIn(g.Gateway)
+	c, err := loginRaw(g.Gateway)
 	if err != nil {
 		return n, err
 	}
 	defer c.Close()
 	if err := c.query("SELECT v FROM entry /* " + strings.Repeat("x", 14*mib) + " */ WHERE id = 1"); err != nil {
-		return n, fmt.Errorf("who sends a large statement to its end: %w", err)
+		return n, fmt.Errorf("send a complete large statement: %w", err)
 	}
 	return n, nil
 }
 
-// unread are clients that ask for much and read nothing, over the fast path, a scatter and a merge.
-func unread(g *gateway) (int, error) {
+// unreadResults requests large results and never reads them. It covers the fast path, a scatter and a merge sort.
+func unreadResults(g *gateway) (int, error) {
 	queries := []string{
 		"SELECT REPEAT('x', 1000000) FROM entry WHERE id = 1 UNION ALL SELECT REPEAT('x', 12000000)",
 		"SELECT id, REPEAT('x', 100000) FROM entry",
 		"SELECT id, REPEAT('x', 100000) FROM entry ORDER BY id",
 	}
-	return each(21, func(i int) error {
-		c, err := loggedIn(g.Gateway)
+	return forEachClient(21, func(i int) error {
+		c, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
 		}
@@ -547,8 +542,8 @@ func unread(g *gateway) (int, error) {
 		if err := c.command(comQuery, queries[i%len(queries)]); err != nil {
 			return err
 		}
-		// Writes fail when the gateway has closed. Until then commands are queued that it does not look at.
-		ctx, cancel := context.WithTimeout(context.Background(), answerTime)
+		// Writes fail once the gateway closes the connection. Until then, the pings queue up unread.
+		ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 		defer cancel()
 		for pause(ctx, 100*time.Millisecond) {
 			if err := c.command(0x0e, ""); err != nil {
@@ -559,11 +554,11 @@ func unread(g *gateway) (int, error) {
 	})
 }
 
-// serversPatience bounds what takes the servers themselves a time that grows with its square.
-const serversPatience = 5000
+// maxQuadraticRepeats limits constructs that take quadratic time in the MySQL server itself.
+const maxQuadraticRepeats = 5000
 
-// nested are statements that exhaust whoever walks them by recursion.
-func nested(g *gateway) (int, error) {
+// deepNesting sends statements that would overflow the stack of a recursive parser or tree walk.
+func deepNesting(g *gateway) (int, error) {
 	wrap := func(before, inner, after string, n int) string {
 		return strings.Repeat(before, n) + inner + strings.Repeat(after, n)
 	}
@@ -585,20 +580,20 @@ func nested(g *gateway) (int, error) {
 			"SELECT v FROM entry WHERE " + strings.Repeat("id = 1 OR ", depth) + "id = 2",
 			"SELECT v FROM entry WHERE " + wrap("id = 1 AND (", "id = 2", ")", depth),
 			"SELECT v FROM entry WHERE id IN " + wrap("(", "1", ")", depth),
-			"SELECT v FROM entry WHERE id = 1" + strings.Repeat(" UNION SELECT 1", min(depth, serversPatience)),
+			"SELECT v FROM entry WHERE id = 1" + strings.Repeat(" UNION SELECT 1", min(depth, maxQuadraticRepeats)),
 			strings.Repeat("(", depth),
 			strings.Repeat("/*!", depth),
 			strings.Repeat("EXPLAIN ", depth) + "SELECT 1",
 			"WITH " + wrap("a AS (WITH ", "b AS (SELECT 1)", ") ", depth) + "SELECT 1",
 			"CREATE TABLE x (a INT DEFAULT " + wrap("(", "1", ")", depth) + ")",
 			"SELECT 1 FROM entry a" + strings.Repeat(" JOIN entry a", depth),
-			"SELECT 'a'" + strings.Repeat(" 'a'", min(depth, serversPatience)),
+			"SELECT 'a'" + strings.Repeat(" 'a'", min(depth, maxQuadraticRepeats)),
 			"SELECT v FROM entry WHERE id = 1" + strings.Repeat(";", depth),
 		} {
 			if len(sql) > maxPacket-mib {
 				continue
 			}
-			c, err := loggedIn(g.Gateway)
+			c, err := loginRaw(g.Gateway)
 			if err != nil {
 				return 0, fmt.Errorf("before %.30s... nested %d deep: %w", sql, depth, err)
 			}
@@ -620,10 +615,10 @@ func nested(g *gateway) (int, error) {
 	return 60, nil
 }
 
-// prepared is a client that prepares and never closes.
-func prepared(g *gateway) (int, error) {
+// leakPreparedStatements prepares statements without ever closing them.
+func leakPreparedStatements(g *gateway) (int, error) {
 	const few, limit, batch = 3000, 16_382, 100
-	c, err := loggedIn(g.Gateway)
+	c, err := loginRaw(g.Gateway)
 	if err != nil {
 		return 0, err
 	}
@@ -638,7 +633,7 @@ func prepared(g *gateway) (int, error) {
 		if err := c.command(comPrepare, fmt.Sprintf("SELECT v FROM entry WHERE id = ? AND v > %d", n)); err != nil {
 			return 1, err
 		}
-		p, err := c.packet()
+		p, err := c.readPacket()
 		var se *serverError
 		switch {
 		case errors.As(err, &se) && se.code == 1461:
@@ -650,18 +645,18 @@ func prepared(g *gateway) (int, error) {
 		columns, params := binary.LittleEndian.Uint16(p[5:]), binary.LittleEndian.Uint16(p[7:])
 		for _, defs := range []uint16{params, columns} {
 			for range defs + min(defs, 1) { // and an EOF
-				if _, err := c.packet(); err != nil {
+				if _, err := c.readPacket(); err != nil {
 					return 1, fmt.Errorf("statement %d: %w", n, err)
 				}
 			}
 		}
 	}
-	return 1, errors.New("there is no limit")
+	return 1, errors.New("the number of prepared statements is not limited")
 }
 
 // endlessLine answers a request for a local file with a line that does not end.
 func endlessLine(g *gateway) (int, error) {
-	c, err := loggedIn(g.Gateway)
+	c, err := loginRaw(g.Gateway)
 	if err != nil {
 		return 0, err
 	}
@@ -669,14 +664,14 @@ func endlessLine(g *gateway) (int, error) {
 	if err := c.command(comQuery, "LOAD DATA LOCAL INFILE 'x' INTO TABLE entry (id, worker, v, pad)"); err != nil {
 		return 1, err
 	}
-	p, err := c.packet()
+	p, err := c.readPacket()
 	var se *serverError
 	if errors.As(err, &se) {
-		g.t.Logf("not asked for the file: %v", se)
+		g.t.Logf("the gateway did not request the file: %v", se)
 		return 1, nil
 	}
 	if err != nil || p[0] != 0xfb {
-		return 1, fmt.Errorf("answered by %x, %v", p, err)
+		return 1, fmt.Errorf("unexpected response %x, %v", p, err)
 	}
 	piece := bytes.Repeat([]byte("x"), 4*mib)
 	for i := range 4 * maxPacket / len(piece) {
@@ -687,7 +682,7 @@ func endlessLine(g *gateway) (int, error) {
 	if _, err := c.Write(header(0, byte(2+4*maxPacket/len(piece)))); err != nil {
 		return 1, nil
 	}
-	if _, err = c.packet(); err == nil {
+	if _, err = c.readPacket(); err == nil {
 		return 1, errors.New("a line of 256 MiB was loaded")
 	}
 	if errors.As(err, &se) || errors.Is(err, io.EOF) {
@@ -696,39 +691,38 @@ func endlessLine(g *gateway) (int, error) {
 	return 1, err
 }
 
-// flood opens more connections than the gateway takes: those beyond get the error that drivers know, and when the crowd has
-// gone others come in again.
-func flood(g *gateway) (int, error) {
+// connectionFlood exceeds the gateway's connection limit. Excess clients must get MySQL error 1040, and new clients must be accepted after the flood ends.
+func connectionFlood(g *gateway) (int, error) {
 	var mu sync.Mutex
-	var held []*rawClient
-	refused, odd := 0, error(nil)
-	n, err := each(hostileConnections+crowd, func(int) error {
-		c, err := loggedIn(g.Gateway)
+	var accepted []*rawClient
+	refused, unexpected := 0, error(nil)
+	n, err := forEachClient(hostileConnections+numAttackers, func(int) error {
+		c, err := loginRaw(g.Gateway)
 		mu.Lock()
 		defer mu.Unlock()
 		var se *serverError
 		switch {
 		case err == nil:
-			held = append(held, c)
+			accepted = append(accepted, c)
 		case errors.As(err, &se) && se.code == 1040:
 			refused++
 		default:
-			odd = err
+			unexpected = err
 		}
 		return nil
 	})
-	for _, c := range held {
+	for _, c := range accepted {
 		c.Close()
 	}
-	g.t.Logf("%d were let in, %d refused", len(held), refused)
+	g.t.Logf("%d accepted, %d refused", len(accepted), refused)
 	if err == nil {
-		err = odd
+		err = unexpected
 	}
-	if refused < crowd || len(held) < hostileConnections/2 {
-		err = errors.Join(err, fmt.Errorf("%d refused and %d let in with a limit of %d", refused, len(held), hostileConnections))
+	if refused < numAttackers || len(accepted) < hostileConnections/2 {
+		err = errors.Join(err, fmt.Errorf("%d refused and %d accepted with a limit of %d", refused, len(accepted), hostileConnections))
 	}
-	g.WaitFor("room for new clients", func() error {
-		c, err := loggedIn(g.Gateway)
+	g.WaitFor("new clients to be accepted", func() error {
+		c, err := loginRaw(g.Gateway)
 		if err == nil {
 			c.Close()
 		}

@@ -17,17 +17,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 )
 
-// outage is how long control and etcd stay dead: more than two leases of a reign.
-func outage() time.Duration {
+// outageDuration returns how long control and etcd stay down. It exceeds two primary lease periods.
+func outageDuration() time.Duration {
 	if long() {
 		return time.Minute
 	}
 	return 7 * time.Second
 }
 
-// killAll kills processes and keeps their ports from other clusters of this machine until they are started again, which
-// the returned function does.
-func (w *world) killAll(names ...string) (back func()) {
+// killAll kills the named processes and returns a function that restarts them. Meanwhile it reserves their ports, so that other clusters on this machine cannot take them.
+func (w *fixture) killAll(names ...string) (restart func()) {
 	w.t.Helper()
 	var locks []*ports.Lock
 	for _, name := range names {
@@ -54,12 +53,12 @@ func (w *world) killAll(names ...string) (back func()) {
 }
 
 // killAgents kills the agents of all tablets at once, under load, and starts them again.
-func killAgents(w *world) {
+func killAgents(w *fixture) {
 	l := w.startLoad(strict)
 	bench := w.startSysbench()
-	guard := w.guardServers()
-	before, reigns := w.Running(), w.shardRecords()
-	// Those of primaries go first, and so come back first: a primary whose agent stays dead while those of replicas live is replaced.
+	monitor := w.monitorWritable()
+	before, records := w.Running(), w.shardRecords()
+	// The primaries' agents come first so that they restart first. A primary is replaced if its agent stays down while the replicas' agents run.
 	var agents []string
 	for _, p := range w.primaries() {
 		agents = append(agents, devcluster.RoleTablet+"-"+p.Tablet)
@@ -69,42 +68,42 @@ func killAgents(w *world) {
 			agents = append(agents, name)
 		}
 	}
-	back := w.killAll(agents...)
+	restart := w.killAll(agents...)
 	began := time.Now()
-	l.progress()
-	lasts(outage(), l)
-	back()
-	w.agentsAnswer(agents)
+	l.waitProgress()
+	sustainFault(outageDuration(), l)
+	restart()
+	w.waitAgentsReady(agents)
 	w.t.Logf("%d agents were dead or starting for %.1f s", len(agents), time.Since(began).Seconds())
-	l.progress()
+	l.waitProgress()
 	bench.wait()
 	l.stop()
-	guard.stop()
+	monitor.stop()
 	after := w.Running()
 	for name, pid := range before {
 		if strings.HasPrefix(name, devcluster.RoleMysqld+"-") && after[name] != pid {
-			w.t.Errorf("%s had pid %d and has %d: its agent did not leave it alone", name, pid, after[name])
+			w.t.Errorf("the pid of %s changed from %d to %d when its agent restarted", name, pid, after[name])
 		}
 	}
-	w.sameReigns(reigns)
+	w.checkShardsUnchanged(records)
 }
 
-// shardRecords is who reigns in which term.
-func (w *world) shardRecords() string {
+// shardRecords returns the shard records, including each primary and term, as JSON.
+func (w *fixture) shardRecords() string {
 	w.t.Helper()
 	return w.Pelorus("shard", "list", "--json")
 }
 
-// sameReigns checks that an outage has changed nothing.
-func (w *world) sameReigns(before string) {
+// checkShardsUnchanged checks that an outage did not change any shard record.
+func (w *fixture) checkShardsUnchanged(before string) {
 	w.t.Helper()
 	if after := w.shardRecords(); after != before {
 		w.t.Errorf("the outage has changed the shards' records from\n%s\nto\n%s", before, after)
 	}
 }
 
-// agentsAnswer waits until control gets the full status of every agent, with a server that responds.
-func (w *world) agentsAnswer(agents []string) {
+// waitAgentsReady waits until control gets a full status from each agent that reports a responding server.
+func (w *fixture) waitAgentsReady(agents []string) {
 	w.t.Helper()
 	for _, name := range agents {
 		alias := strings.TrimPrefix(name, devcluster.RoleTablet+"-")
@@ -118,51 +117,51 @@ func (w *world) agentsAnswer(agents []string) {
 	}
 }
 
-// killControl kills one control node, whose place the other takes, and then that one too.
-func killControl(w *world) {
-	reigns := w.shardRecords()
+// killControl kills one control node, checks that the other takes over, and then kills that one too.
+func killControl(w *fixture) {
+	records := w.shardRecords()
 	l := w.startLoad(strict)
 	bench := w.startSysbench()
-	guard := w.guardServers()
-	firstBack := w.killAll("control-1")
-	l.progress()
+	monitor := w.monitorWritable()
+	restartFirst := w.killAll("control-1")
+	l.waitProgress()
 	other := w.process("control-2")
 	w.WaitFor("the other control node", func() error {
 		_, err := w.Try("--control", fmt.Sprintf("127.0.0.1:%d", other.Port), "keyspace", "list")
 		return err
 	})
-	otherBack := w.killAll(other.Name)
-	lasts(outage(), l)
-	firstBack()
-	otherBack()
+	restartOther := w.killAll(other.Name)
+	sustainFault(outageDuration(), l)
+	restartFirst()
+	restartOther()
 	w.WaitFor("control", func() error {
 		_, err := w.Try("keyspace", "list")
 		return err
 	})
-	l.progress()
+	l.waitProgress()
 	bench.wait()
 	l.stop()
-	guard.stop()
-	w.sameReigns(reigns)
+	monitor.stop()
+	w.checkShardsUnchanged(records)
 }
 
-func killEtcd(w *world) {
-	reigns := w.shardRecords()
+func killEtcd(w *fixture) {
+	records := w.shardRecords()
 	l := w.startLoad(strict)
 	bench := w.startSysbench()
-	guard := w.guardServers()
-	back := w.killAll("topo")
-	l.progress()
-	// New clients too, whom the gateway has to admit without its topology.
+	monitor := w.monitorWritable()
+	restart := w.killAll("topo")
+	l.waitProgress()
+	// The gateway must also accept new clients while the topology is unavailable.
 	if err := w.DB(keyspace).Ping(); err != nil {
-		w.t.Errorf("a client that comes while etcd is dead: %v", err)
+		w.t.Errorf("connect while etcd is down: %v", err)
 	}
-	lasts(outage(), l)
+	sustainFault(outageDuration(), l)
 	if err := w.DB(keyspace).Ping(); err != nil {
-		w.t.Errorf("a client that comes at the end of the outage: %v", err)
+		w.t.Errorf("connect at the end of the outage: %v", err)
 	}
-	back()
-	// The topology works again for everybody: control writes a record and the gateway sees it.
+	restart()
+	// The topology must work again for both roles: a record written through the gateway is visible to control.
 	w.WaitFor("control to write", func() error {
 		_, err := w.Try("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX after_outage USING xxhash")
 		if err != nil && strings.Contains(err.Error(), "exists") {
@@ -177,31 +176,31 @@ func killEtcd(w *world) {
 		}
 		return err
 	})
-	l.progress()
+	l.waitProgress()
 	bench.wait()
 	l.stop()
-	guard.stop()
-	w.sameReigns(reigns)
-	w.watchesResumed()
+	monitor.stop()
+	w.checkShardsUnchanged(records)
+	w.checkWatchesResumed()
 }
 
-// watchesResumed checks that agents and gateways follow the topology again after etcd was away: a hand-over reaches them all.
-func (w *world) watchesResumed() {
+// checkWatchesResumed checks that agents and gateways watch the topology again after an etcd outage. All of them must observe a planned reparent.
+func (w *fixture) checkWatchesResumed() {
 	w.t.Helper()
-	first := w.reign(reparented)
-	l := w.startLoad(cutTransactions)
-	w.Pelorus("reparent", "planned", reparented)
-	second := w.reign(reparented)
-	w.replicates(first, second)
-	w.Pelorus("reparent", "planned", reparented, "--new-primary", first)
-	w.replicates(second, first)
-	l.progress()
+	first := w.primaryOf(reparentShard)
+	l := w.startLoad(allowTxnErrors)
+	w.Pelorus("reparent", "planned", reparentShard)
+	second := w.primaryOf(reparentShard)
+	w.waitReplicating(first, second)
+	w.Pelorus("reparent", "planned", reparentShard, "--new-primary", first)
+	w.waitReplicating(second, first)
+	l.waitProgress()
 	l.stop()
 }
 
-// serverGuard watches servers of primaries: they must never be read-only.
-type serverGuard struct {
-	w       *world
+// writableMonitor polls the primaries' servers, which must never be read-only.
+type writableMonitor struct {
+	w       *fixture
 	cancel  context.CancelFunc
 	done    sync.WaitGroup
 	mu      sync.Mutex
@@ -209,10 +208,10 @@ type serverGuard struct {
 	errs    []error
 }
 
-func (w *world) guardServers() *serverGuard {
+func (w *fixture) monitorWritable() *writableMonitor {
 	w.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	g := &serverGuard{w: w, cancel: cancel}
+	g := &writableMonitor{w: w, cancel: cancel}
 	for _, p := range w.primaries() {
 		db := w.server(p)
 		g.done.Go(func() { g.watch(ctx, p.Name, db) })
@@ -221,26 +220,26 @@ func (w *world) guardServers() *serverGuard {
 	return g
 }
 
-func (g *serverGuard) watch(ctx context.Context, name string, db *sql.DB) {
+func (g *writableMonitor) watch(ctx context.Context, name string, db *sql.DB) {
 	for pause(ctx, 100*time.Millisecond) {
-		var closed bool
-		err := db.QueryRowContext(ctx, "SELECT @@GLOBAL.read_only").Scan(&closed)
+		var readOnly bool
+		err := db.QueryRowContext(ctx, "SELECT @@GLOBAL.read_only").Scan(&readOnly)
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil && closed {
+		if err == nil && readOnly {
 			err = errors.New("it is read-only")
 		}
 		g.mu.Lock()
 		g.samples++
-		if err != nil && len(g.errs) < keptErrors {
+		if err != nil && len(g.errs) < maxReportedErrors {
 			g.errs = append(g.errs, fmt.Errorf("%s: %w", name, err))
 		}
 		g.mu.Unlock()
 	}
 }
 
-func (g *serverGuard) stop() {
+func (g *writableMonitor) stop() {
 	g.w.t.Helper()
 	g.cancel()
 	g.done.Wait()
@@ -248,20 +247,20 @@ func (g *serverGuard) stop() {
 		g.w.t.Error(err)
 	}
 	if g.samples == 0 {
-		g.w.t.Error("nobody looked at the servers")
+		g.w.t.Error("the servers were never polled")
 	}
 }
 
 // bench is a run of sysbench through the gateway.
 type bench struct {
-	w      *world
+	w      *fixture
 	cmd    *exec.Cmd
 	out    bytes.Buffer
 	waited bool
 }
 
 // startSysbench runs oltp_read_write for as long as the outage lasts, on a table that is sharded by id. Any error but a deadlock ends it.
-func (w *world) startSysbench() *bench {
+func (w *fixture) startSysbench() *bench {
 	w.t.Helper()
 	path, err := exec.LookPath("sysbench")
 	if err != nil {
@@ -270,7 +269,7 @@ func (w *world) startSysbench() *bench {
 	host, port, _ := strings.Cut(w.Gateway, ":")
 	args := []string{"oltp_read_write", "--db-driver=mysql", "--mysql-host=" + host, "--mysql-port=" + port, "--mysql-user=root", "--mysql-db=" + keyspace,
 		"--tables=1", "--table-size=2000", "--auto_inc=off", "--threads=2", "--db-ps-mode=auto", "--events=0", "--report-interval=0",
-		fmt.Sprintf("--time=%d", int(outage().Seconds()))}
+		fmt.Sprintf("--time=%d", int(outageDuration().Seconds()))}
 	if _, err := w.Try("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA ON sbtest1 ADD VINDEX hash(id)"); err == nil {
 		if out, err := exec.Command(path, append(args, "prepare")...).CombinedOutput(); err != nil {
 			w.t.Fatalf("sysbench prepare: %v\n%s", err, out)
@@ -284,7 +283,7 @@ func (w *world) startSysbench() *bench {
 	w.t.Cleanup(func() {
 		if !b.waited {
 			_ = b.cmd.Process.Kill()
-			_ = b.cmd.Wait() // it was killed: how it ended says nothing
+			_ = b.cmd.Wait() // killed, so the exit status is irrelevant
 		}
 	})
 	return b
@@ -309,9 +308,8 @@ func (b *bench) wait() {
 // openTransactions is how many transactions are open when the gateway dies.
 const openTransactions = 20
 
-// killGateway kills the gateway under load and with open transactions, in all states that one can be in: idle, asleep
-// in a statement, waiting for another's lock.
-func killGateway(w *world) {
+// killGateway kills the gateway under load while transactions are open in every state: idle, running a statement, and waiting for a lock.
+func killGateway(w *fixture) {
 	l := w.startLoad(lenient)
 	db := w.DB(keyspace)
 	db.SetMaxOpenConns(2 * openTransactions)
@@ -325,47 +323,47 @@ func killGateway(w *world) {
 		servers = append(servers, w.server(p))
 	}
 	w.WaitFor("the transactions on the servers", func() error {
-		if n := open(w.t, servers); n < openTransactions {
+		if n := countOpenTransactions(w.t, servers); n < openTransactions {
 			return fmt.Errorf("%d are open", n)
 		}
 		return nil
 	})
-	w.t.Logf("%d transactions are open on the servers", open(w.t, servers))
+	w.t.Logf("%d transactions are open on the servers", countOpenTransactions(w.t, servers))
 	old := w.Running()["gateway-1"]
 	w.Kill("gateway-1")
 	died := time.Now()
 	w.WaitFor("the end of all transactions", func() error {
-		if n := open(w.t, servers); n > 0 {
+		if n := countOpenTransactions(w.t, servers); n > 0 {
 			return fmt.Errorf("%d transactions are open %.1f s after the gateway's death", n, time.Since(died).Seconds())
 		}
 		return nil
 	})
-	gone := time.Since(died)
-	w.t.Logf("no transaction was open %.1f s after the gateway's death", gone.Seconds())
-	if gone > 10*time.Second {
-		w.t.Errorf("transactions were open for %.1f s after the gateway's death, want at most 10 s", gone.Seconds())
+	elapsed := time.Since(died)
+	w.t.Logf("no transaction was open %.1f s after the gateway's death", elapsed.Seconds())
+	if elapsed > 10*time.Second {
+		w.t.Errorf("transactions were open for %.1f s after the gateway's death, want at most 10 s", elapsed.Seconds())
 	}
 	w.Pelorus("local", "restart", "gateway-1", "--dir", w.Dir)
 	if now := w.Running()["gateway-1"]; now == old || now == 0 {
-		w.t.Errorf("the gateway's pid was %d and is %d", old, now)
+		w.t.Errorf("the gateway was not restarted: pid was %d, now %d", old, now)
 	}
-	w.WaitFor("the load's clients to come back", func() error {
+	w.WaitFor("the load's clients to reconnect", func() error {
 		if n := l.reconnects.Load(); n < workers {
 			return fmt.Errorf("%d of %d are back", n, workers)
 		}
 		return nil
 	})
 	w.t.Logf("all clients were back %.1f s after the gateway's death", time.Since(died).Seconds())
-	l.progress()
-	// The rows that the open transactions had locked are free, and what was not committed is not there.
-	free := w.DB(keyspace)
+	l.waitProgress()
+	// The open transactions must have been rolled back and their locks released.
+	newDB := w.DB(keyspace)
 	for i := range openTransactions {
 		var v int64
-		if err := free.QueryRow("SELECT v FROM account WHERE id = ?", heldAccount(l, i)).Scan(&v); err != nil || v != 0 {
+		if err := newDB.QueryRow("SELECT v FROM account WHERE id = ?", lockedAccount(l, i)).Scan(&v); err != nil || v != 0 {
 			w.t.Errorf("account %d holds %d (%v): an uncommitted change survived", i, v, err)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		if _, err := free.ExecContext(ctx, "UPDATE account SET v = 0 WHERE id = ?", heldAccount(l, i)); err != nil {
+		if _, err := newDB.ExecContext(ctx, "UPDATE account SET v = 0 WHERE id = ?", lockedAccount(l, i)); err != nil {
 			w.t.Errorf("account %d is still locked: %v", i, err)
 		}
 		cancel()
@@ -373,38 +371,37 @@ func killGateway(w *world) {
 	l.stop()
 }
 
-func heldAccount(l *load, i int) int64 { return l.account(500 + i) }
+func lockedAccount(l *load, i int) int64 { return l.account(500 + i) }
 
-// openTransaction opens a transaction that changes two rows and stays open; every fourth sleeps in a statement, and every
-// fourth has another wait for its lock.
-func (w *world) openTransaction(db *sql.DB, l *load, i int, wg *sync.WaitGroup) {
+// openTransaction updates a row in a transaction and leaves it open. One in four transactions then sleeps in a statement, and another one in four blocks a second transaction.
+func (w *fixture) openTransaction(db *sql.DB, l *load, i int, wg *sync.WaitGroup) {
 	w.t.Helper()
 	ctx := context.Background()
-	if _, err := db.Exec("REPLACE INTO account (id, v) VALUES (?, 0)", heldAccount(l, i)); err != nil {
+	if _, err := db.Exec("REPLACE INTO account (id, v) VALUES (?, 0)", lockedAccount(l, i)); err != nil {
 		w.t.Fatal(err)
 	}
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if _, err := tx.Exec("UPDATE account SET v = 1 WHERE id = ?", heldAccount(l, i)); err != nil {
+	if _, err := tx.Exec("UPDATE account SET v = 1 WHERE id = ?", lockedAccount(l, i)); err != nil {
 		w.t.Fatal(err)
 	}
 	switch i % 4 {
 	case 1:
-		wg.Go(func() { _, _ = tx.Exec("SELECT SLEEP(120) FROM account WHERE id = ?", heldAccount(l, i)) }) // ends with the gateway
+		wg.Go(func() { _, _ = tx.Exec("SELECT SLEEP(120) FROM account WHERE id = ?", lockedAccount(l, i)) }) // returns when the gateway dies
 	case 2:
-		// In a transaction too: a statement of its own may well be carried out when the lock is free.
+		// Use a transaction here too: an autocommit statement could complete once the lock is released.
 		other, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		wg.Go(func() { _, _ = other.Exec("UPDATE account SET v = 2 WHERE id = ?", heldAccount(l, i)) })
+		wg.Go(func() { _, _ = other.Exec("UPDATE account SET v = 2 WHERE id = ?", lockedAccount(l, i)) })
 	}
 }
 
-// open counts the transactions on the servers that belong to gateways.
-func open(t testing.TB, servers []*sql.DB) int {
+// countOpenTransactions counts the transactions on the servers that belong to gateways.
+func countOpenTransactions(t testing.TB, servers []*sql.DB) int {
 	t.Helper()
 	sum := 0
 	for _, db := range servers {

@@ -16,63 +16,62 @@ import (
 const (
 	// workers is how many clients a load has; each has one connection.
 	workers = 8
-	// moveEvery: every how many rows a worker moves money between two accounts in a transaction, mostly over two shards.
-	moveEvery = 4
-	// scanEvery: every how many rows it counts its rows over all shards.
+	// transferEvery is the number of rows between a worker's transfers. Most transfers span two shards.
+	transferEvery = 4
+	// scanEvery is the number of rows between the scatter queries that count a worker's rows.
 	scanEvery = 16
-	// keptErrors bounds what a failing load tells.
-	keptErrors = 10
+	// maxReportedErrors limits the errors that a failing load reports.
+	maxReportedErrors = 10
 )
 
-// tolerance is what a load takes without a failure. A wrong answer is always one.
+// tolerance selects the errors that a load accepts. A wrong result always fails the test.
 type tolerance int
 
 const (
-	// strict takes no error.
+	// strict accepts no errors.
 	strict tolerance = iota
-	// cutTransactions takes errors of transactions: a primary that hands over cannot keep those that are open.
-	cutTransactions
-	// lenient takes any error: something that answers clients is to be killed.
+	// allowTxnErrors accepts errors inside transactions, because a planned reparent cannot preserve open transactions.
+	allowTxnErrors
+	// lenient accepts any error. It is for tests that kill a process on the query path.
 	lenient
 )
 
-// load is traffic that checks itself: each worker inserts rows, reads and changes them, and moves money between accounts.
-// After an error that it tolerates a worker reconnects and goes on with the next row.
+// load is self-checking traffic. Each worker inserts, reads and updates rows, and transfers money between accounts. After a tolerated error, it reconnects and continues with the next row.
 type load struct {
-	w      *world
-	takes  tolerance
-	number int
-	cancel context.CancelFunc
-	done   sync.WaitGroup
+	w         *fixture
+	tolerance tolerance
+	number    int
+	cancel    context.CancelFunc
+	done      sync.WaitGroup
 
-	statements, rows, moves, reconnects atomic.Int64
-	slowest                             atomic.Int64 // nanoseconds
-	began                               time.Time
+	statements, rows, transfers, reconnects atomic.Int64
+	slowest                                 atomic.Int64 // nanoseconds
+	began                                   time.Time
 
 	mu     sync.Mutex
 	errs   []string
 	failed chan struct{} // closed at the first failure
-	// acknowledged rows of each worker
+	// acked holds the IDs of each worker's acknowledged rows.
 	acked [workers][]int64
 }
 
-// startLoad starts a load and waits until each worker has done something.
-func (w *world) startLoad(takes tolerance) *load {
+// startLoad starts a load and waits until it makes progress.
+func (w *fixture) startLoad(tol tolerance) *load {
 	w.t.Helper()
 	*w.loads++
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &load{w: w, takes: takes, number: *w.loads, cancel: cancel, failed: make(chan struct{}), began: time.Now()}
+	l := &load{w: w, tolerance: tol, number: *w.loads, cancel: cancel, failed: make(chan struct{}), began: time.Now()}
 	db := w.DB(keyspace)
 	for id := range 2 * workers {
 		if _, err := db.Exec("REPLACE INTO account (id, v) VALUES (?, 0)", l.account(id)); err != nil {
-			w.t.Fatalf("make an account: %v", err)
+			w.t.Fatalf("create an account: %v", err)
 		}
 	}
 	for i := range workers {
 		l.done.Go(func() { l.work(ctx, i) })
 	}
 	w.t.Cleanup(func() { cancel(); l.done.Wait() })
-	l.progress()
+	l.waitProgress()
 	return l
 }
 
@@ -82,9 +81,8 @@ func (l *load) row(worker int, i int64) int64 {
 	return int64(l.number)<<40 | int64(worker)<<32 | i
 }
 
-// progress waits until the load has done another hundred statements, so that a fault is met by traffic. It returns at once
-// when the load has failed.
-func (l *load) progress() {
+// waitProgress waits for another 100 statements, so that a fault overlaps with traffic. It returns immediately if the load has failed.
+func (l *load) waitProgress() {
 	l.w.t.Helper()
 	goal := l.statements.Load() + 100
 	l.w.WaitFor("the load's progress", func() error {
@@ -106,21 +104,21 @@ func (l *load) fail(worker int, what string, err error) {
 	if len(l.errs) == 0 {
 		close(l.failed)
 	}
-	if len(l.errs) < keptErrors {
+	if len(l.errs) < maxReportedErrors {
 		l.errs = append(l.errs, fmt.Sprintf("after %.2f s, worker %d: %s: %v", time.Since(l.began).Seconds(), worker, what, err))
 	}
 }
 
-// wrong is an answer that is not what was stored: a failure however lenient the load is.
-type wrong struct{ text string }
+// wrongResultError is a result that does not match the stored data. It fails the test at every tolerance.
+type wrongResultError struct{ text string }
 
-func (e *wrong) Error() string { return e.text }
+func (e *wrongResultError) Error() string { return e.text }
 
 func (l *load) open(worker int) (*sql.DB, error) {
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", l.w.Gateway, "root", keyspace
-	cfg.Logger = silent{}
-	// Half of the clients send text, half prepare.
+	cfg.Logger = nopLogger{}
+	// Half of the clients use the text protocol and half use prepared statements.
 	cfg.InterpolateParams = worker%2 == 0
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
@@ -162,17 +160,17 @@ func (l *load) work(ctx context.Context, worker int) {
 }
 
 func (l *load) tolerates(err error) bool {
-	var bad *wrong
-	var cut *cutTransaction
-	return !errors.As(err, &bad) && (l.takes == lenient || l.takes == cutTransactions && errors.As(err, &cut))
+	var bad *wrongResultError
+	var txnErr *txnError
+	return !errors.As(err, &bad) && (l.tolerance == lenient || l.tolerance == allowTxnErrors && errors.As(err, &txnErr))
 }
 
-// cutTransaction is an error of a statement inside a transaction.
-type cutTransaction struct{ error }
+// txnError is an error of a statement inside a transaction.
+type txnError struct{ error }
 
-func (e *cutTransaction) Unwrap() error { return e.error }
+func (e *txnError) Unwrap() error { return e.error }
 
-// pause is the time between two attempts to connect.
+// pause waits for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -184,7 +182,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// timed runs one statement and notes how long it took.
+// timed runs one statement and records its duration.
 func (l *load) timed(what string, f func() error) error {
 	began := time.Now()
 	err := f()
@@ -197,7 +195,7 @@ func (l *load) timed(what string, f func() error) error {
 		}
 	}
 	if err != nil {
-		if _, bad := err.(*wrong); !bad {
+		if _, bad := err.(*wrongResultError); !bad {
 			return fmt.Errorf("%s: %w", what, err)
 		}
 	}
@@ -211,26 +209,26 @@ func (l *load) exec(ctx context.Context, c *sql.Conn, affected int64, q string, 
 			return err
 		}
 		if n, err := res.RowsAffected(); err != nil || n != affected {
-			return &wrong{fmt.Sprintf("%s %v: %d rows affected, want %d (%v)", q, args, n, affected, err)}
+			return &wrongResultError{fmt.Sprintf("%s %v: %d rows affected, want %d (%v)", q, args, n, affected, err)}
 		}
 		return nil
 	})
 }
 
-func (l *load) number64(ctx context.Context, c *sql.Conn, want int64, q string, args ...any) error {
+func (l *load) wantInt(ctx context.Context, c *sql.Conn, want int64, q string, args ...any) error {
 	return l.timed(q, func() error {
 		var n int64
 		if err := c.QueryRowContext(ctx, q, args...).Scan(&n); err != nil {
 			return err
 		}
 		if n != want {
-			return &wrong{fmt.Sprintf("%s %v: %d, want %d", q, args, n, want)}
+			return &wrongResultError{fmt.Sprintf("%s %v: %d, want %d", q, args, n, want)}
 		}
 		return nil
 	})
 }
 
-// step is one round of a worker.
+// step runs one iteration of a worker.
 func (l *load) step(ctx context.Context, c *sql.Conn, worker int, i int64) error {
 	id := l.row(worker, i)
 	if err := l.exec(ctx, c, 1, "INSERT INTO entry (id, worker, v, pad) VALUES (?, ?, ?, ?)", id, l.number*workers+worker, i, strings.Repeat("x", 80)); err != nil {
@@ -238,25 +236,25 @@ func (l *load) step(ctx context.Context, c *sql.Conn, worker int, i int64) error
 	}
 	l.rows.Add(1)
 	l.acked[worker] = append(l.acked[worker], id)
-	if err := l.number64(ctx, c, i, "SELECT v FROM entry WHERE id = ?", id); err != nil {
+	if err := l.wantInt(ctx, c, i, "SELECT v FROM entry WHERE id = ?", id); err != nil {
 		return err
 	}
 	if err := l.exec(ctx, c, 1, "UPDATE entry SET v = v + 1 WHERE id = ?", id); err != nil {
 		return err
 	}
-	if i%moveEvery == 0 {
-		if err := l.move(ctx, c, worker, i); err != nil {
+	if i%transferEvery == 0 {
+		if err := l.transfer(ctx, c, worker, i); err != nil {
 			return err
 		}
 	}
-	if i%scanEvery == 0 && l.takes == strict {
-		return l.number64(ctx, c, i, "SELECT COUNT(*) FROM entry WHERE worker = ?", l.number*workers+worker)
+	if i%scanEvery == 0 && l.tolerance == strict {
+		return l.wantInt(ctx, c, i, "SELECT COUNT(*) FROM entry WHERE worker = ?", l.number*workers+worker)
 	}
 	return nil
 }
 
-// move moves money between two accounts of the worker's own.
-func (l *load) move(ctx context.Context, c *sql.Conn, worker int, i int64) error {
+// transfer moves money between the worker's two accounts.
+func (l *load) transfer(ctx context.Context, c *sql.Conn, worker int, i int64) error {
 	var tx *sql.Tx
 	if err := l.timed("BEGIN", func() (err error) { tx, err = c.BeginTx(ctx, nil); return err }); err != nil {
 		return err
@@ -267,25 +265,25 @@ func (l *load) move(ctx context.Context, c *sql.Conn, worker int, i int64) error
 			return err
 		})
 		if err != nil {
-			_ = tx.Rollback() // the first error is what counts
-			return &cutTransaction{err}
+			_ = tx.Rollback() // report the first error
+			return &txnError{err}
 		}
 	}
 	if err := l.timed("COMMIT", tx.Commit); err != nil {
-		return &cutTransaction{err}
+		return &txnError{err}
 	}
-	l.moves.Add(1)
+	l.transfers.Add(1)
 	return nil
 }
 
-// stop ends the load, tells its figures, and checks that every acknowledged row is there and no money was made or lost.
+// stop ends the load and logs its statistics. It checks that every acknowledged row exists and that the total balance is unchanged.
 func (l *load) stop() {
 	l.w.t.Helper()
 	took := time.Since(l.began)
 	l.cancel()
 	l.done.Wait()
 	l.w.t.Logf("load: %d statements in %.1f s, %d rows, %d transactions, slowest %d ms, %d reconnects, %d errors", l.statements.Load(), took.Seconds(),
-		l.rows.Load(), l.moves.Load(), l.slowest.Load()/1e6, l.reconnects.Load(), len(l.errs))
+		l.rows.Load(), l.transfers.Load(), l.slowest.Load()/1e6, l.reconnects.Load(), len(l.errs))
 	for _, e := range l.errs {
 		l.w.t.Error(e)
 	}
@@ -316,22 +314,22 @@ func (l *load) stop() {
 			l.w.t.Errorf("worker %d: %d of %d acknowledged rows are lost", worker, lost, len(ids))
 		}
 	}
-	l.conserved(db)
+	l.waitBalanced(db)
 }
 
-// conserved waits until transactions that a fault has cut are decided: the sum over each worker's accounts is zero.
-func (l *load) conserved(db *sql.DB) {
+// waitBalanced waits until the account balances sum to zero, which shows that interrupted transactions have been resolved.
+func (l *load) waitBalanced(db *sql.DB) {
 	l.w.t.Helper()
 	began := time.Now()
-	l.w.WaitFor("the money of all accounts to be what it was", func() error {
+	l.w.WaitFor("the account balances to sum to zero", func() error {
 		var sum int64
 		err := db.QueryRow("SELECT SUM(v) FROM account WHERE id BETWEEN ? AND ?", l.account(0), l.account(2*workers)).Scan(&sum)
 		if err == nil && sum != 0 {
-			err = fmt.Errorf("%d made out of nothing", sum)
+			err = fmt.Errorf("the sum is %d", sum)
 		}
 		return err
 	})
 	if d := time.Since(began); d > time.Second {
-		l.w.t.Logf("transactions that were cut were decided after %.1f s", d.Seconds())
+		l.w.t.Logf("interrupted transactions were resolved after %.1f s", d.Seconds())
 	}
 }

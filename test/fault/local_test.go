@@ -15,13 +15,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// small is the smallest cluster: one shard, one tablet.
-func small(t *testing.T) *cluster.Cluster {
+// startMinimalCluster starts a cluster with one shard and one tablet.
+func startMinimalCluster(t *testing.T) *cluster.Cluster {
 	return cluster.Start(t, cluster.Options{Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "0"}})
 }
 
-// fails runs a command that must fail with an exit code and one clear line that has want in it.
-func fails(t *testing.T, c *cluster.Cluster, code int, want string, args ...string) {
+// wantFailure runs a command that must fail with the given exit code and a message that contains want.
+func wantFailure(t *testing.T, c *cluster.Cluster, code int, want string, args ...string) {
 	t.Helper()
 	_, err := c.Try(args...)
 	var exit *exec.ExitError
@@ -30,16 +30,16 @@ func fails(t *testing.T, c *cluster.Cluster, code int, want string, args ...stri
 		return
 	}
 	if !strings.Contains(err.Error(), want) {
-		t.Errorf("pelorus %s: %v, want a word of %q", strings.Join(args, " "), err, want)
+		t.Errorf("pelorus %s: %v, want a message containing %q", strings.Join(args, " "), err, want)
 	}
 }
 
-// TestLocal is what careless operators do to a local cluster.
-func TestLocal(t *testing.T) {
-	c := small(t)
+// TestLocalClusterMisuse checks that a local cluster survives common operator mistakes.
+func TestLocalClusterMisuse(t *testing.T) {
+	c := startMinimalCluster(t)
 	before := c.Running()
 
-	c.Up() // again: all runs already
+	c.Up() // everything is already running
 	if now := c.Running(); fmt.Sprint(now) != fmt.Sprint(before) {
 		t.Errorf("a second up changed the processes from %v to %v", before, now)
 	}
@@ -56,11 +56,11 @@ func TestLocal(t *testing.T) {
 			t.Fatal(err)
 		}
 		other := servers.TempDir(t)
-		fails(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Family, "--gateway-port", port, "--control-port", "0")
-		fails(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Family, "--gateway-port", "0", "--control-port", port)
+		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", port, "--control-port", "0")
+		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", "0", "--control-port", port)
 	})
 
-	t.Run("a state of another time", func(t *testing.T) { staleState(t, c.For(t)) })
+	t.Run("stale pid files", func(t *testing.T) { testStalePIDs(t, c.For(t)) })
 
 	t.Run("everything killed", func(t *testing.T) {
 		c := c.For(t)
@@ -71,7 +71,7 @@ func TestLocal(t *testing.T) {
 		if _, err := db.Exec("INSERT INTO kept VALUES (1)"); err != nil {
 			t.Fatal(err)
 		}
-		// Agents first: they start a server that dies again.
+		// Kill the agents first, because they restart a dead server.
 		for _, agents := range []bool{true, false} {
 			for name := range c.Running() {
 				if strings.HasPrefix(name, "tablet-") == agents {
@@ -80,10 +80,10 @@ func TestLocal(t *testing.T) {
 			}
 		}
 		if left := c.Running(); len(left) > 0 {
-			t.Fatalf("still there: %v", left)
+			t.Fatalf("still running: %v", left)
 		}
 		c.Up()
-		t.Logf("up again after everything was killed: %.1f s", c.UpTook.Seconds())
+		t.Logf("up again after everything was killed: %.1f s", c.UpDuration.Seconds())
 		var n int
 		if err := c.DB("k").QueryRow("SELECT COUNT(*) FROM kept").Scan(&n); err != nil || n != 1 {
 			t.Errorf("%d rows after everything was killed, want 1 (%v)", n, err)
@@ -91,22 +91,21 @@ func TestLocal(t *testing.T) {
 	})
 
 	c.Down()
-	c.Down() // again: nothing to do, no error
+	c.Down() // idempotent
 }
 
-// staleState is a directory whose process numbers belong to others by now: nobody else's process may be touched. An innocent
-// process is given what a careless implementation might go by: the tag of another directory, and a data directory's name.
-func staleState(t *testing.T, c *cluster.Cluster) {
-	innocent := exec.Command("sleep", "1000")
-	innocent.Env = append(os.Environ(), "PELORUS_LOCAL="+filepath.Join(c.Dir, "tablets")+":gateway-1")
-	if err := innocent.Start(); err != nil {
+// testStalePIDs simulates PID reuse: the cluster must not signal an unrelated process. To mislead a naive implementation, that process carries the tag of another directory and appears in the data directories' PID files.
+func testStalePIDs(t *testing.T, c *cluster.Cluster) {
+	unrelated := exec.Command("sleep", "1000")
+	unrelated.Env = append(os.Environ(), "PELORUS_LOCAL="+filepath.Join(c.Dir, "tablets")+":gateway-1")
+	if err := unrelated.Start(); err != nil {
 		t.Fatal(err)
 	}
-	gone := make(chan error, 1)
-	go func() { gone <- innocent.Wait() }()
-	t.Cleanup(func() { _ = innocent.Process.Kill() })
+	exited := make(chan error, 1)
+	go func() { exited <- unrelated.Wait() }()
+	t.Cleanup(func() { _ = unrelated.Process.Kill() })
 
-	// The state holds no number that could be reused; the files of servers that do are given the innocent one's.
+	// The cluster state stores no PIDs. The servers' PID files do, so point them at the unrelated process.
 	c.Down()
 	pidFiles, err := filepath.Glob(filepath.Join(c.Dir, "tablets", "*", "*"))
 	if err != nil {
@@ -114,23 +113,23 @@ func staleState(t *testing.T, c *cluster.Cluster) {
 	}
 	for _, dir := range pidFiles {
 		if st, err := os.Stat(dir); err == nil && st.IsDir() {
-			if err := os.WriteFile(filepath.Join(dir, "mysqld.pid"), fmt.Appendln(nil, innocent.Process.Pid), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, "mysqld.pid"), fmt.Appendln(nil, unrelated.Process.Pid), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
 	c.Up()
 	select {
-	case err := <-gone:
-		t.Errorf("a process that is not the cluster's was ended: %v", err)
+	case err := <-exited:
+		t.Errorf("an unrelated process was terminated: %v", err)
 	default:
 	}
-	if err := innocent.Process.Signal(syscall.Signal(0)); err != nil {
-		t.Errorf("a process that is not the cluster's is gone: %v", err)
+	if err := unrelated.Process.Signal(syscall.Signal(0)); err != nil {
+		t.Errorf("an unrelated process no longer exists: %v", err)
 	}
 }
 
-// TestParentKilled kills `pelorus up` itself, in the foreground form: the cluster goes on, and can be ended by `down`.
+// TestParentKilled kills a foreground `pelorus up`. The cluster must keep running, and `down` must still stop it.
 func TestParentKilled(t *testing.T) {
 	bin, dir := cluster.Binary(t), servers.TempDir(t)
 	up := exec.Command(bin, "up", "--dir", dir, "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0", "--keyspace", "k", "--shards=-", "--replicas", "0")
@@ -153,7 +152,7 @@ func TestParentKilled(t *testing.T) {
 	if err := up.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = up.Wait() // it was killed: how it ended says nothing
+	_ = up.Wait() // killed, so the exit status is irrelevant
 	ps, err := exec.Command(bin, "local", "ps", "--dir", dir).CombinedOutput()
 	if err != nil || strings.Contains(string(ps), "not running") {
 		t.Errorf("the cluster ended with its parent: %v\n%s", err, ps)
@@ -166,9 +165,9 @@ func TestParentKilled(t *testing.T) {
 	}
 }
 
-// TestWrongInput gives nonsense to every command: exit code 2 or 3, and one clear line.
+// TestWrongInput passes invalid input to every command and expects exit code 2 or 3 with a short error message.
 func TestWrongInput(t *testing.T) {
-	c := small(t)
+	c := startMinimalCluster(t)
 	dir := []string{"--dir", c.Dir}
 	for _, args := range [][]string{
 		{"nonsense"},
@@ -237,10 +236,10 @@ func TestWrongInput(t *testing.T) {
 				t.Fatalf("%v, want exit code 2 or 3\n%s", err, out)
 			}
 			_, text, _ := strings.Cut(err.Error(), ": ")
-			// More may follow, where several things are wrong; the first line says one of them.
+			// The first line describes one problem. More lines may follow if there are several.
 			first, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
 			if !strings.HasPrefix(first, "pelorus: ") || len(first) < 20 || len(first) > 400 || strings.Count(rest, "\n") > 5 {
-				t.Errorf("not one clear line: %q", text)
+				t.Errorf("error message is not short and well formed: %q", text)
 			}
 		})
 	}

@@ -15,14 +15,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// standStill stops processes as a host that is suspended does, until the returned function is called, or the test ends.
-func (w *world) standStill(names ...string) (goOn func()) {
+// pauseProcesses sends SIGSTOP to processes, as if their host were suspended. They resume when the returned function is called or the test ends.
+func (w *fixture) pauseProcesses(names ...string) (resume func()) {
 	w.t.Helper()
 	var pids []int
 	for _, name := range names {
 		pid := w.Running()[name]
 		if pid == 0 {
-			w.t.Fatalf("%s does not run", name)
+			w.t.Fatalf("%s is not running", name)
 		}
 		pids = append(pids, pid)
 	}
@@ -35,22 +35,22 @@ func (w *world) standStill(names ...string) (goOn func()) {
 	}
 	send(syscall.SIGSTOP)
 	stopped := true
-	goOn = func() {
+	resume = func() {
 		if stopped {
 			stopped = false
 			send(syscall.SIGCONT)
 		}
 	}
-	w.t.Cleanup(goOn)
-	return goOn
+	w.t.Cleanup(resume)
+	return resume
 }
 
-// asApplication opens a connection straight to a server, as gateways do.
-func (w *world) asApplication(p devcluster.Process) *sql.Conn {
+// connectAsApp connects directly to a server with the account that gateways use.
+func (w *fixture) connectAsApp(p devcluster.Process) *sql.Conn {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.App.User, w.creds.App.Password
-	cfg.DBName, cfg.Logger = keyspace, silent{}
+	cfg.DBName, cfg.Logger = keyspace, nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
 		w.t.Fatal(err)
@@ -64,76 +64,73 @@ func (w *world) asApplication(p devcluster.Process) *sql.Conn {
 	return c
 }
 
-// pauseTime is how long a primary stands still: in any case longer than its lease.
-func pauseTime() time.Duration {
+// pauseDuration returns how long a primary is paused. It always exceeds the lease duration.
+func pauseDuration() time.Duration {
 	if long() {
 		return 20 * time.Second
 	}
-	return 2 * reign.Lease
+	return 2 * reign.LeaseTTL
 }
 
-// suspended lets a primary and its agent stand still while another takes over. When they go on, nothing of what waited for
-// them is acknowledged, clients have long gone on with the new primary, and the old one is fenced before anything else.
-func suspended(w *world) {
-	old := w.reign(suspendedShard)
+// failoverFromPausedPrimary pauses a primary and its agent while another tablet is promoted. Clients must continue on the new primary. After resuming, the old primary must be fenced first and must not acknowledge any queued write.
+func failoverFromPausedPrimary(w *fixture) {
+	old := w.primaryOf(pauseShard)
 	l := w.startLoad(lenient)
-	direct := w.asApplication(w.process("mysqld-" + old))
+	direct := w.connectAsApp(w.process("mysqld-" + old))
 	if _, err := direct.ExecContext(w.t.Context(), "REPLACE INTO account (id, v) VALUES (-1, 0)"); err != nil {
 		w.t.Fatal(err)
 	}
-	goOn := w.standStill("tablet-"+old, "mysqld-"+old)
-	over := time.NewTimer(pauseTime())
-	defer over.Stop()
+	resume := w.pauseProcesses("tablet-"+old, "mysqld-"+old)
+	timer := time.NewTimer(pauseDuration())
+	defer timer.Stop()
 	late := make(chan error, 1)
 	go func() {
 		_, err := direct.ExecContext(context.WithoutCancel(w.t.Context()), "UPDATE account SET v = 1 WHERE id = -1")
 		late <- err
 	}()
-	reigns := w.replace(suspendedShard, old)
-	l.progress() // the gateway does not wait for the old server's answers
-	<-over.C
-	goOn()
+	newPrimary := w.replacePrimary(pauseShard, old)
+	l.waitProgress() // the gateway must not wait for the paused server
+	<-timer.C
+	resume()
 	if err := <-late; err == nil {
-		w.t.Error("a write that reached the old primary while it stood still was acknowledged")
+		w.t.Error("a write sent to the paused old primary was acknowledged")
 	}
-	w.staysClosed(old, reigns)
+	w.waitReplicatingOrFenced(old, newPrimary)
 	if status := w.Pelorus("tablet", "status", old, "--json"); !strings.Contains(status, "lapse_reason") {
-		w.t.Errorf("the agent that stood still did not notice:\n%s", status)
+		w.t.Errorf("the agent did not detect its pause:\n%s", status)
 	}
-	l.progress()
+	l.waitProgress()
 	l.stop()
 }
 
-// staysClosed waits until a former primary follows, or until an operator is told that it has what nobody acknowledged: the
-// write that waited for it is in its binary log by then.
-func (w *world) staysClosed(alias, primary string) {
+// waitReplicatingOrFenced waits until a former primary is read-only and either replicates or reports errant transactions. The write queued during the pause may have reached its binlog without an ACK.
+func (w *fixture) waitReplicatingOrFenced(alias, primary string) {
 	w.t.Helper()
-	server, check := w.server(w.process("mysqld-"+alias)), w.follows(alias, primary)
-	w.WaitFor(alias+" to follow or to be kept closed", func() error {
+	server, check := w.server(w.process("mysqld-"+alias)), w.replicationCheck(alias, primary)
+	w.WaitFor(alias+" to replicate or stay fenced", func() error {
 		err := check()
 		status := w.Pelorus("tablet", "status", alias, "--json")
 		if err != nil && !strings.Contains(status, "has transactions that") && !strings.Contains(status, "has diverged") {
 			return err
 		}
-		var closed bool
-		if err := server.QueryRow("SELECT @@GLOBAL.read_only").Scan(&closed); err != nil || !closed {
-			return fmt.Errorf("it is open to writes (%v)", err)
+		var readOnly bool
+		if err := server.QueryRow("SELECT @@GLOBAL.read_only").Scan(&readOnly); err != nil || !readOnly {
+			return fmt.Errorf("it is writable (%v)", err)
 		}
 		return nil
 	})
 }
 
-// lonely lets etcd stand still: nobody notices, since each primary's reign is confirmed by the others. Then a shard's other agents
-// stand still too: its primary is fenced before its lease could be over, and opens again when they are back.
-func lonely(w *world) {
-	reigns := w.shardRecords()
-	first, replicas := w.reigns(reparented)
+// leaseWithoutEtcd pauses etcd. Clients must not notice, because the other tablets confirm each primary's leadership. It then pauses one shard's other agents too. That primary must be fenced before its lease can expire, and must accept writes again when they resume.
+func leaseWithoutEtcd(w *fixture) {
+	records := w.shardRecords()
+	first, replicas := w.tabletsOf(reparentShard)
 	l := w.startLoad(strict)
-	guard := w.guardServers()
-	etcdBack := w.standStill("topo")
-	lasts(outage(), l)
-	l.progress()
-	guard.stop()
+	monitor := w.monitorWritable()
+	resumeEtcd := w.pauseProcesses("topo")
+	sustainFault(outageDuration(), l)
+	l.waitProgress()
+	monitor.stop()
 	l.stop()
 
 	var agents []string
@@ -141,37 +138,37 @@ func lonely(w *world) {
 		agents = append(agents, "tablet-"+r)
 	}
 	server := w.server(w.process("mysqld-" + first))
-	agentsBack := w.standStill(agents...)
+	resumeAgents := w.pauseProcesses(agents...)
 	since := time.Now()
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	var open time.Duration // when it was asked last and said so
-	for closed := false; !closed; <-tick.C {
-		asked := time.Since(since)
-		if err := server.QueryRowContext(ctx, "SELECT @@GLOBAL.read_only").Scan(&closed); err != nil {
-			w.t.Fatalf("a lonely primary is not fenced: %v", err)
+	var writableFor time.Duration // time of the last poll that found the server writable
+	for readOnly := false; !readOnly; <-tick.C {
+		elapsed := time.Since(since)
+		if err := server.QueryRowContext(ctx, "SELECT @@GLOBAL.read_only").Scan(&readOnly); err != nil {
+			w.t.Fatalf("the isolated primary was not fenced: %v", err)
 		}
-		if !closed {
-			open = asked
+		if !readOnly {
+			writableFor = elapsed
 		}
 	}
-	w.t.Logf("%s was open for %.2f s after the last answer of another agent", first, open.Seconds())
-	if open > reign.Lease {
-		w.t.Errorf("a lonely primary was open for %v, and its lease lives for %v", open, reign.Lease)
+	w.t.Logf("%s was writable for %.2f s after the last response from another agent", first, writableFor.Seconds())
+	if writableFor > reign.LeaseTTL {
+		w.t.Errorf("the isolated primary was writable for %v, longer than its lease of %v", writableFor, reign.LeaseTTL)
 	}
-	agentsBack()
-	w.WaitFor("the primary to open by the word of the others", func() error {
-		var closed bool
-		err := server.QueryRow("SELECT @@GLOBAL.read_only").Scan(&closed)
-		if err == nil && closed {
+	resumeAgents()
+	w.WaitFor("the primary to accept writes on the votes of its peers", func() error {
+		var readOnly bool
+		err := server.QueryRow("SELECT @@GLOBAL.read_only").Scan(&readOnly)
+		if err == nil && readOnly {
 			err = errors.New("it is read-only")
 		}
 		return err
 	})
-	etcdBack()
-	w.WaitFor("the lease to be taken again", func() error {
+	resumeEtcd()
+	w.WaitFor("the lease to be reacquired", func() error {
 		status := w.Pelorus("tablet", "status", first, "--json")
 		if !strings.Contains(strings.ReplaceAll(status, " ", ""), `"held":true`) {
 			return fmt.Errorf("its status is:\n%s", status)
@@ -179,7 +176,7 @@ func lonely(w *world) {
 		return nil
 	})
 	l = w.startLoad(strict)
-	l.progress()
+	l.waitProgress()
 	l.stop()
-	w.sameReigns(reigns)
+	w.checkShardsUnchanged(records)
 }

@@ -10,11 +10,10 @@ import (
 	"time"
 )
 
-// answerTime bounds what a hostile client waits for. The gateway's own limit for a handshake is 10 s.
-const answerTime = 20 * time.Second
+// responseTimeout limits each wait of a hostile client. The gateway's handshake timeout is 10 s.
+const responseTimeout = 20 * time.Second
 
-// rawClient is a client that sends what it likes. It is written apart from the project's own protocol code, which may share
-// an error with the gateway.
+// rawClient sends arbitrary bytes. It does not use the project's protocol code, which could share a bug with the gateway.
 type rawClient struct {
 	net.Conn
 	r *bufio.Reader
@@ -28,27 +27,26 @@ type serverError struct {
 
 func (e *serverError) Error() string { return fmt.Sprintf("error %d: %s", e.code, e.text) }
 
-// greeted connects and reads the greeting.
-func greeted(addr string) (*rawClient, error) {
-	nc, err := net.DialTimeout("tcp", addr, answerTime)
+// dialRaw connects and reads the greeting.
+func dialRaw(addr string) (*rawClient, error) {
+	nc, err := net.DialTimeout("tcp", addr, responseTimeout)
 	if err != nil {
 		return nil, err
 	}
 	c := &rawClient{Conn: nc, r: bufio.NewReaderSize(nc, 512)}
-	if err := nc.SetDeadline(time.Now().Add(answerTime)); err != nil {
+	if err := nc.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
 		return nil, err
 	}
-	if _, err := c.packet(); err != nil {
+	if _, err := c.readPacket(); err != nil {
 		nc.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// loggedIn connects and logs in as root without password, with few capabilities: the keyspace in the handshake, local files,
-// protocol 4.1, transactions, secure connection.
-func loggedIn(addr string) (*rawClient, error) {
-	c, err := greeted(addr)
+// loginRaw connects and logs in as root without a password. It sets only the capabilities CONNECT_WITH_DB, LOCAL_FILES, PROTOCOL_41, TRANSACTIONS and SECURE_CONNECTION.
+func loginRaw(addr string) (*rawClient, error) {
+	c, err := dialRaw(addr)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +59,7 @@ func loggedIn(addr string) (*rawClient, error) {
 		return nil, err
 	}
 	for {
-		p, err := c.packet()
+		p, err := c.readPacket()
 		if err != nil {
 			c.Close()
 			return nil, err
@@ -69,23 +67,23 @@ func loggedIn(addr string) (*rawClient, error) {
 		switch p[0] {
 		case 0x00:
 			return c, nil
-		case 0x01: // caching_sha2: go on
+		case 0x01: // caching_sha2_password: another packet follows
 		default:
 			c.Close()
-			return nil, fmt.Errorf("a login was answered by %x", p)
+			return nil, fmt.Errorf("unexpected login response %x", p)
 		}
 	}
 }
 
-// send writes one packet, however large, in pieces of 16 MB - 1.
+// send writes a payload of any size, split into packets of at most 16 MB - 1.
 func (c *rawClient) send(seq byte, payload []byte) error {
-	const most = 1<<24 - 1
+	const maxPayload = 1<<24 - 1
 	for {
-		n := min(len(payload), most)
+		n := min(len(payload), maxPayload)
 		if _, err := c.Write(append(header(n, seq), payload[:n]...)); err != nil {
 			return err
 		}
-		if payload = payload[n:]; n < most {
+		if payload = payload[n:]; n < maxPayload {
 			return nil
 		}
 		seq++
@@ -106,8 +104,8 @@ const (
 	comExecute = 0x17
 )
 
-// packet reads one packet of at most 16 MB; an ERR is returned as a *serverError.
-func (c *rawClient) packet() ([]byte, error) {
+// readPacket reads one packet of at most 16 MB; an ERR is returned as a *serverError.
+func (c *rawClient) readPacket() ([]byte, error) {
 	var h [4]byte
 	if _, err := io.ReadFull(c.r, h[:]); err != nil {
 		return nil, err
@@ -129,11 +127,11 @@ func (c *rawClient) packet() ([]byte, error) {
 	return p, nil
 }
 
-// ended reads until the gateway ends the connection and returns the ERR that it sent before, if any.
-func (c *rawClient) ended() (*serverError, error) {
+// readUntilClosed reads until the gateway closes the connection. It returns the last ERR packet, if any.
+func (c *rawClient) readUntilClosed() (*serverError, error) {
 	var last *serverError
 	for {
-		_, err := c.packet()
+		_, err := c.readPacket()
 		var se *serverError
 		var ne net.Error
 		switch {
@@ -147,17 +145,17 @@ func (c *rawClient) ended() (*serverError, error) {
 	}
 }
 
-// query runs a statement whose rows do not matter, and returns its error.
+// query runs a statement and discards its rows.
 func (c *rawClient) query(sql string) error {
 	if err := c.command(comQuery, sql); err != nil {
 		return err
 	}
-	p, err := c.packet()
+	p, err := c.readPacket()
 	if err != nil || p[0] == 0 {
 		return err
 	}
 	for eofs := 0; eofs < 2; {
-		p, err := c.packet()
+		p, err := c.readPacket()
 		if err != nil {
 			return err
 		}

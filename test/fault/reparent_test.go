@@ -10,22 +10,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
-const reparented = keyspace + "/-80"
+const reparentShard = keyspace + "/-80"
 
-// suspendedShard is another one: an emergency may leave a replica that is kept closed, and then one shard has too few for two.
-const suspendedShard = keyspace + "/80-"
+// pauseShard differs from reparentShard because an emergency reparent may leave the old primary fenced. That shard would have too few tablets for a second failover.
+const pauseShard = keyspace + "/80-"
 
-// reign returns the alias of a shard's primary.
-func (w *world) reign(shard string) string {
+// primaryOf returns the alias of a shard's primary.
+func (w *fixture) primaryOf(shard string) string {
 	w.t.Helper()
-	alias, _ := w.reigns(shard)
+	alias, _ := w.tabletsOf(shard)
 	if alias == "" {
 		w.t.Fatalf("%s has no primary", shard)
 	}
 	return alias
 }
 
-func (w *world) reigns(shard string) (primary string, replicas []string) {
+func (w *fixture) tabletsOf(shard string) (primary string, replicas []string) {
 	w.t.Helper()
 	for _, p := range w.Processes() {
 		if p.Role != devcluster.RoleTablet || p.Keyspace+"/"+p.Shard != shard {
@@ -40,48 +40,48 @@ func (w *world) reigns(shard string) (primary string, replicas []string) {
 	return primary, replicas
 }
 
-// planned hands the reign over and back under load: statements may wait, none may fail.
-func planned(w *world) {
-	first := w.reign(reparented)
-	l := w.startLoad(cutTransactions)
+// plannedUnderLoad runs a planned reparent and then reverses it, under load. Statements may wait but must not fail.
+func plannedUnderLoad(w *fixture) {
+	first := w.primaryOf(reparentShard)
+	l := w.startLoad(allowTxnErrors)
 	began := time.Now()
-	w.t.Log(strings.TrimSpace(w.Pelorus("reparent", "planned", reparented)))
+	w.t.Log(strings.TrimSpace(w.Pelorus("reparent", "planned", reparentShard)))
 	took := time.Since(began)
-	second := w.reign(reparented)
+	second := w.primaryOf(reparentShard)
 	if second == first {
-		w.t.Errorf("%s reigns as before", first)
+		w.t.Errorf("%s is still primary", first)
 	}
-	l.progress()
-	w.replicates(first, second)
-	w.Pelorus("reparent", "planned", reparented, "--new-primary", first)
-	if now := w.reign(reparented); now != first {
-		w.t.Errorf("%s reigns, want %s", now, first)
+	l.waitProgress()
+	w.waitReplicating(first, second)
+	w.Pelorus("reparent", "planned", reparentShard, "--new-primary", first)
+	if now := w.primaryOf(reparentShard); now != first {
+		w.t.Errorf("primary is %s, want %s", now, first)
 	}
-	l.progress()
-	w.replicates(second, first)
-	w.t.Logf("%s to %s took %.2f s; and back", first, second, took.Seconds())
+	l.waitProgress()
+	w.waitReplicating(second, first)
+	w.t.Logf("reparent from %s to %s took %.2f s and was then reversed", first, second, took.Seconds())
 	l.stop()
 }
 
-// replicates waits until a tablet's server has what its primary has and is closed for writes.
-func (w *world) replicates(alias, primary string) {
+// waitReplicating waits until a tablet's server is read-only and has caught up with its primary.
+func (w *fixture) waitReplicating(alias, primary string) {
 	w.t.Helper()
-	w.WaitFor(alias+" to follow "+primary, w.follows(alias, primary))
+	w.WaitFor(alias+" to replicate from "+primary, w.replicationCheck(alias, primary))
 }
 
-// follows checks what replicates waits for.
-func (w *world) follows(alias, primary string) func() error {
+// replicationCheck returns the condition that waitReplicating polls.
+func (w *fixture) replicationCheck(alias, primary string) func() error {
 	replica, source := w.server(w.process("mysqld-"+alias)), w.server(w.process("mysqld-"+primary))
 	return func() error {
-		var closed bool
+		var readOnly bool
 		var want, have int64
-		if err := replica.QueryRow("SELECT @@GLOBAL.read_only").Scan(&closed); err != nil {
+		if err := replica.QueryRow("SELECT @@GLOBAL.read_only").Scan(&readOnly); err != nil {
 			return err
 		}
-		if !closed {
-			return errors.New("it is open for writes")
+		if !readOnly {
+			return errors.New("it is writable")
 		}
-		// A count first taken from the primary is reached by a replica that goes on.
+		// Count on the primary first. A working replica reaches that count even under load.
 		if err := source.QueryRow("SELECT COUNT(*) FROM " + keyspace + ".entry").Scan(&want); err != nil {
 			return err
 		}
@@ -95,16 +95,14 @@ func (w *world) follows(alias, primary string) func() error {
 	}
 }
 
-// comesBack waits until a former primary follows, or, if it died with transactions that nobody acknowledged, until it is
-// kept closed and an operator is told which: MySQL has committed them by itself when it listens again, and they are not thrown
-// away without a word. It says whether the server follows.
-func (w *world) comesBack(alias, primary string) (follows bool) {
+// waitRejoinedOrFenced waits until a former primary replicates again, or is fenced and reports errant transactions. MySQL commits unacknowledged transactions during crash recovery, and they must not be discarded silently. The result reports whether the server replicates.
+func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 	w.t.Helper()
-	server, check := w.server(w.process("mysqld-"+alias)), w.follows(alias, primary)
-	w.WaitFor(alias+" to follow or to be kept closed", func() error {
+	server, check := w.server(w.process("mysqld-"+alias)), w.replicationCheck(alias, primary)
+	w.WaitFor(alias+" to replicate or stay fenced", func() error {
 		err := check()
 		if err == nil {
-			follows = true
+			rejoined = true
 			return nil
 		}
 		status := w.Pelorus("tablet", "status", alias, "--json")
@@ -116,59 +114,59 @@ func (w *world) comesBack(alias, primary string) (follows bool) {
 			return err
 		}
 		if !readOnly || !offline {
-			return fmt.Errorf("it has transactions of its own and is open: read-only %v, offline %v", readOnly, offline)
+			return fmt.Errorf("it has errant transactions but is not fenced: read-only %v, offline %v", readOnly, offline)
 		}
 		return nil
 	})
-	return follows
+	return rejoined
 }
 
-// replace asks for another primary of a shard and returns it. The orchestrator may have been at work before.
-func (w *world) replace(shard, old string) (next string) {
+// replacePrimary requests an emergency reparent and returns the new primary. The orchestrator may already have started one.
+func (w *fixture) replacePrimary(shard, old string) (next string) {
 	w.t.Helper()
 	out, err := w.Try("reparent", "emergency", shard)
-	if err != nil && !strings.Contains(err.Error(), errcode.WorkflowClaimed.String()) {
+	if err != nil && !strings.Contains(err.Error(), errcode.WorkflowConflict.String()) {
 		w.t.Fatal(err)
 	}
 	w.t.Log(strings.TrimSpace(out))
-	w.WaitFor("another primary of "+shard, func() error {
-		if next = w.reign(shard); next == old {
-			return fmt.Errorf("%s reigns", old)
+	w.WaitFor("a new primary of "+shard, func() error {
+		if next = w.primaryOf(shard); next == old {
+			return fmt.Errorf("%s is still primary", old)
 		}
 		return nil
 	})
 	return next
 }
 
-// emergency kills a primary, its agent too, and lets another tablet reign; the old one comes back as a replica.
-func emergency(w *world) {
-	old := w.reign(reparented)
+// emergencyUnderLoad kills a primary's server and agent and promotes another tablet. The old primary then returns as a replica.
+func emergencyUnderLoad(w *fixture) {
+	old := w.primaryOf(reparentShard)
 	l := w.startLoad(lenient)
 	w.Kill("tablet-" + old)
 	w.Kill("mysqld-" + old)
 	died := time.Now()
-	reigns := w.replace(reparented, old)
+	newPrimary := w.replacePrimary(reparentShard, old)
 	took := time.Since(died)
-	l.progress()
-	w.t.Logf("%s to %s took %.2f s from the death", old, reigns, took.Seconds())
+	l.waitProgress()
+	w.t.Logf("failover from %s to %s finished %.2f s after the kill", old, newPrimary, took.Seconds())
 	w.Pelorus("local", "restart", "tablet-"+old, "--dir", w.Dir)
 	w.WaitFor("the server of "+old, func() error {
 		if w.Running()["mysqld-"+old] == 0 {
-			return errors.New("it does not run")
+			return errors.New("it is not running")
 		}
 		return nil
 	})
-	joined := w.comesBack(old, reigns)
-	l.progress()
+	joined := w.waitRejoinedOrFenced(old, newPrimary)
+	l.waitProgress()
 	l.stop()
 	if joined {
-		w.replicates(old, reigns)
+		w.waitReplicating(old, newPrimary)
 		return
 	}
-	w.t.Logf("%s died with transactions that nobody acknowledged: it is kept closed", old)
-	w.WaitFor("status to tell of them", func() error {
+	w.t.Logf("%s died with unacknowledged transactions and stays fenced", old)
+	w.WaitFor("status to report the errant transactions", func() error {
 		if status := w.Pelorus("status"); !strings.Contains(status, "save them if they matter") {
-			return fmt.Errorf("it says:\n%s", status)
+			return fmt.Errorf("status output:\n%s", status)
 		}
 		return nil
 	})

@@ -10,29 +10,29 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// TestShards is the part of the table that needs several shards: all of them get another primary at once.
+// TestShards runs the part of the fault table that needs several shards. It reparents all of them at once.
 func TestShards(t *testing.T) {
 	if !long() {
-		t.Skip("a dozen servers are for the long form")
+		t.Skip("needs twelve servers; set PELORUS_LONG to run")
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			play(t, site.Options{Family: family, Shards: []string{"-40", "40-80", "80-c0", "c0-"}, Controls: controls, Gateways: 2, Together: true},
-				[]fault{{name: "all_planned", strike: planAll, replaces: true, aim: "0.2 s, 0.8 s"}})
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			runFaults(t, site.Options{Flavor: flavor, Shards: []string{"-40", "40-80", "80-c0", "c0-"}, Controls: controls, Gateways: 2, SharedNetwork: true},
+				[]fault{{name: "all_planned", inject: reparentAllShards, wantNewPrimary: true, target: "0.2 s, 0.8 s"}})
 		})
 	}
 }
 
-// planAll hands over all shards at the same moment.
-func planAll(s *stage) (mend func()) {
+// reparentAllShards runs a planned reparent on all shards concurrently.
+func reparentAllShards(s *siteFixture) (restore func()) {
 	s.t.Helper()
-	reigns := func() (out []string) {
+	primaries := func() (out []string) {
 		for _, shard := range s.Shards() {
 			out = append(out, s.Primary(shard))
 		}
 		return out
 	}
-	before := reigns()
+	before := primaries()
 	var g errgroup.Group
 	for _, shard := range s.Shards() {
 		g.Go(func() error {
@@ -46,9 +46,9 @@ func planAll(s *stage) (mend func()) {
 	if err := g.Wait(); err != nil {
 		s.t.Error(err)
 	}
-	for i, alias := range reigns() {
+	for i, alias := range primaries() {
 		if alias == before[i] {
-			s.t.Errorf("%s still reigns over %s", alias, s.Shards()[i])
+			s.t.Errorf("%s is still the primary of %s", alias, s.Shards()[i])
 		}
 	}
 	return func() {}

@@ -1,7 +1,6 @@
-// Package findings holds real clusters against the table of findings: what agents report when something dies must be enough
-// for the finding that it is, and for no other recovery.
+// Package findings tests the detection rules against real clusters. After a failure, the agents' reports must produce the matching finding and trigger no other recovery.
 //
-// It looks at a shard as a control node does, and repairs nothing.
+// The tests analyze a shard as a control node does, but run no recovery actions themselves.
 package findings
 
 import (
@@ -43,7 +42,7 @@ keyspaces:
     replicas: 2
 `
 
-// observer gathers what a control node would.
+// observer collects the same evidence as a control node.
 type observer struct {
 	*cluster.Cluster
 	t     *testing.T
@@ -52,8 +51,8 @@ type observer struct {
 	creds credentials.Credentials
 }
 
-func newObserver(t *testing.T, family string) *observer {
-	c := cluster.Start(t, cluster.Options{Family: family, Config: config})
+func newObserver(t *testing.T, flavor string) *observer {
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config})
 	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +67,7 @@ func newObserver(t *testing.T, family string) *observer {
 	o.topo = topo.New(store).WithLogger(log)
 	dialer := fleet.NewDialer()
 	t.Cleanup(dialer.Close)
-	o.fleet = fleet.New(o.topo, dialer, log)
+	o.fleet = fleet.NewFleet(o.topo, dialer, log)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { o.fleet.Run(ctx); close(done) }()
@@ -76,7 +75,7 @@ func newObserver(t *testing.T, family string) *observer {
 	return o
 }
 
-// topoPort is where the cluster's etcd listens.
+// topoPort returns the client port of the cluster's etcd.
 func (o *observer) topoPort() int {
 	o.t.Helper()
 	for _, p := range o.Processes() {
@@ -88,8 +87,8 @@ func (o *observer) topoPort() int {
 	return 0
 }
 
-// look gathers the evidence of this moment.
-func (o *observer) look() (*evidence.World, error) {
+// snapshot returns a current snapshot of the shard.
+func (o *observer) snapshot() (*evidence.Snapshot, error) {
 	in, err := o.gather()
 	if err != nil {
 		return nil, err
@@ -97,7 +96,7 @@ func (o *observer) look() (*evidence.World, error) {
 	return evidence.Build(in, time.Now()), nil
 }
 
-// gather asks everybody who can be asked.
+// gather collects the topology records, agent reports and server probes.
 func (o *observer) gather() (evidence.Input, error) {
 	ctx, cancel := context.WithTimeout(o.t.Context(), 5*time.Second)
 	defer cancel()
@@ -116,102 +115,101 @@ func (o *observer) gather() (evidence.Input, error) {
 	}
 	for alias, t := range view.Tablets {
 		in.Tablets = append(in.Tablets, t)
-		in.Reports[alias], in.Servers[alias] = o.fleet.Observe(t), o.try(ctx, t)
+		in.Reports[alias], in.Servers[alias] = o.fleet.Observe(t), o.probeServer(ctx, t)
 	}
 	return in, nil
 }
 
-// try logs in to a server.
-func (o *observer) try(ctx context.Context, t *topov1.Tablet) fact.Fact[evidence.Contact] {
+// probeServer logs in to a server.
+func (o *observer) probeServer(ctx context.Context, t *topov1.Tablet) fact.Fact[evidence.Contact] {
 	c, err := client.Dial(ctx, client.Config{
 		Addr: fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), User: o.creds.DBA.User, Password: o.creds.DBA.Password, ConnectTimeout: time.Second,
 	})
 	now := time.Now()
-	standing := evidence.Silent
+	reachability := evidence.Silent
 	switch {
 	case err == nil:
-		standing = evidence.Answers
-		_ = c.Close() // it has answered
+		reachability = evidence.Reachable
+		_ = c.Close() // the login succeeded
 	case errors.Is(err, syscall.ECONNREFUSED):
-		standing = evidence.Refused
+		reachability = evidence.Refused
 	}
-	return fact.Known(evidence.Contact{Standing: standing, Since: now}, now, "control-test")
+	return fact.Known(evidence.Contact{Reachability: reachability, Since: now}, now, "control-test")
 }
 
-// await looks until ok finds nothing missing.
-func (o *observer) await(what string, ok func(*evidence.World, []analysis.Finding) error) {
+// await analyzes new snapshots until ok returns nil.
+func (o *observer) await(what string, ok func(*evidence.Snapshot, []analysis.Finding) error) {
 	o.t.Helper()
 	o.WaitFor(what, func() error {
-		w, err := o.look()
+		w, err := o.snapshot()
 		if err != nil {
 			return err
 		}
-		return ok(w, analyse(w))
+		return ok(w, analyze(w))
 	})
 }
 
-// analyse is what is found of the cluster, and not of the machine: that its disk is nearly full, or that it stood still within the last minute.
-func analyse(w *evidence.World) []analysis.Finding {
-	return slices.DeleteFunc(analysis.Analyse(w), func(f analysis.Finding) bool {
-		return f.Verdict == analysis.Observed && (f.Code == analysis.DiskLow || f.Code == analysis.HostPaused)
+// analyze returns the findings, except those caused by the test machine: low disk space and a host pause within the last minute.
+func analyze(w *evidence.Snapshot) []analysis.Finding {
+	return slices.DeleteFunc(analysis.Analyze(w), func(f analysis.Finding) bool {
+		return f.Status == analysis.Observed && (f.Code == analysis.DiskLow || f.Code == analysis.HostPaused)
 	})
 }
 
-// seen checks how the other tablets see agent and server of one.
-func seen(w *evidence.World, alias string, want evidence.Standing) error {
+// checkPeerViews checks the reachability that the other tablets report for a tablet's agent and server.
+func checkPeerViews(w *evidence.Snapshot, alias string, want evidence.Reachability) error {
 	for _, v := range w.Tablet(alias).Others {
 		if v.Observer == alias {
 			continue
 		}
 		agent, known := v.Agent.Get()
-		server, too := v.Server.Get()
-		if !known || !too || agent.Standing != want || server.Standing != want {
-			return fmt.Errorf("%s sees of %s the agent %s and the server %s, want that both are %s", v.Observer, alias, v.Agent, v.Server, want)
+		server, serverKnown := v.Server.Get()
+		if !known || !serverKnown || agent.Reachability != want || server.Reachability != want {
+			return fmt.Errorf("%s reports for %s: agent %s, server %s; want both %s", v.Observer, alias, v.Agent, v.Server, want)
 		}
 	}
 	return nil
 }
 
-// repairs are the findings that would be acted upon if they had been so for a time.
-func repairs(list []analysis.Finding, lasted time.Duration) []analysis.Code {
+// actionableCodes returns the findings that would trigger a recovery after persisting for the given time.
+func actionableCodes(list []analysis.Finding, elapsed time.Duration) []analysis.Code {
 	var out []analysis.Code
 	for _, f := range list {
-		if f.Verdict == analysis.Repair && f.After <= lasted {
+		if f.Status == analysis.Repair && f.After <= elapsed {
 			out = append(out, f.Code)
 		}
 	}
 	return out
 }
 
-// TestHostDead: a primary's host falls silent. While its lease lives nobody may act, then it is certain that its host is
-// dead, and nothing else is.
+// TestHostDead pauses the primary's processes. No finding may be actionable while the lease is valid. After that, the dead host must be the only actionable finding.
 func TestHostDead(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) { hostDead(newObserver(t, family)) })
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) { testHostDead(newObserver(t, flavor)) })
 	}
 }
 
-func hostDead(o *observer) {
-	o.Pelorus("orchestrator", "mode", "observe") // the cluster's own control node would be faster than this look at it
+func testHostDead(o *observer) {
+	o.Pelorus("orchestrator", "mode", "observe") // or the cluster's control node would fail over first
 	primary := ""
-	o.await("a shard that is well, seen so by all", func(w *evidence.World, list []analysis.Finding) error {
+	o.await("all tablets to report a healthy shard", func(w *evidence.Snapshot, list []analysis.Finding) error {
 		primary, _ = w.Primary.Get()
 		if primary == "" || len(w.Tablets) != 3 {
 			return errors.New("the shard is not complete")
 		}
 		for _, t := range w.Tablets {
-			if err := seen(w, t.Alias, evidence.Answers); err != nil {
+			if err := checkPeerViews(w, t.Alias, evidence.Reachable); err != nil {
 				return err
 			}
 		}
-		if held := w.Tablet(primary).Status.Lease; !fact.Holds(held.Held).IsTrue() || !fact.Holds(held.TopologyReachable).IsTrue() || !fact.Above(held.Left, 0).IsTrue() {
-			return fmt.Errorf("the primary reports of its lease: held %s, topology reachable %s, left %s", held.Held, held.TopologyReachable, held.Left)
+		if lease := w.Tablet(primary).Status.Lease; !fact.Holds(lease.Held).IsTrue() || !fact.Holds(lease.TopologyReachable).IsTrue() || !fact.Above(lease.Left, 0).IsTrue() {
+			return fmt.Errorf("lease status of the primary: held %s, topology reachable %s, remaining %s", lease.Held, lease.TopologyReachable, lease.Left)
 		}
 		if l, known := w.Lease.Get(); !known || l.Holder != primary {
 			return fmt.Errorf("the lease is %s", w.Lease)
 		}
-		if codes := repairs(list, time.Hour); len(codes) > 0 {
-			return fmt.Errorf("a shard that is well would be repaired: %v", codes)
+		if codes := actionableCodes(list, time.Hour); len(codes) > 0 {
+			return fmt.Errorf("a healthy shard would be repaired: %v", codes)
 		}
 		return nil
 	})
@@ -219,39 +217,41 @@ func hostDead(o *observer) {
 	for _, name := range []string{"tablet-" + primary, "mysqld-" + primary} {
 		pid := running[name]
 		if pid == 0 {
-			o.t.Fatalf("%s does not run", name)
+			o.t.Fatalf("%s is not running", name)
 		}
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 			o.t.Fatal(err)
 		}
 		o.t.Cleanup(func() {
 			if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
-				o.t.Errorf("let %s go on: %v", name, err)
+				o.t.Errorf("resume %s: %v", name, err)
 			}
 		})
 	}
 	began := time.Now()
-	o.await("the host to be taken for dead", func(w *evidence.World, list []analysis.Finding) error {
-		codes := repairs(list, time.Since(began))
+	o.await("the host to be declared dead", func(w *evidence.Snapshot, list []analysis.Finding) error {
+		codes := actionableCodes(list, time.Since(began))
 		if l, known := w.Lease.Get(); len(codes) > 0 && (!known || l.Holder == primary) {
 			o.t.Fatalf("%v would be repaired while the lease is %s", codes, w.Lease)
 		}
 		if !slices.Contains(codes, analysis.PrimaryHostDead) {
-			return fmt.Errorf("the findings are\n%s", text(list))
+			return fmt.Errorf("the findings are\n%s", formatConfirmed(list))
 		}
 		if len(codes) != 1 {
 			o.t.Errorf("%v would be repaired", codes)
 		}
 		return nil
 	})
-	o.t.Logf("certain after %.1f s; the lease lives for %v", time.Since(began).Seconds(), reign.Lease)
-	o.await("its peers to find it silent", func(w *evidence.World, _ []analysis.Finding) error { return seen(w, primary, evidence.Silent) })
+	o.t.Logf("detected after %.1f s; the lease duration is %v", time.Since(began).Seconds(), reign.LeaseTTL)
+	o.await("its peers to report it as unresponsive", func(w *evidence.Snapshot, _ []analysis.Finding) error {
+		return checkPeerViews(w, primary, evidence.Silent)
+	})
 }
 
-func text(list []analysis.Finding) string {
+func formatConfirmed(list []analysis.Finding) string {
 	var lines []string
 	for _, f := range list {
-		if f.Verdict != analysis.Unclear {
+		if f.Status != analysis.Unclear {
 			lines = append(lines, f.String())
 		}
 	}

@@ -22,17 +22,14 @@ import (
 )
 
 const (
-	// sampled is how many fields agents are really made to leave out, all at once as of an older release, unless the long form of the
-	// tests is wanted: then it is each field in turn.
-	sampled = 8
-	// watched is how long a cluster is looked at whose agents leave something out. What would be acted upon shows at the first
-	// look, however long it has to last before it is.
-	watched = time.Second
+	// sampledFields is the number of status fields that real agents omit together, as an older release would. Long test runs omit each field in turn instead.
+	sampledFields = 8
+	// observeDuration is how long the cluster is polled while agents omit fields. An actionable finding appears in the first analysis pass, regardless of how long it must persist before a recovery.
+	observeDuration = time.Second
 )
 
-// TestHiddenFields: agents of an older release do not report what a newer one does. Whatever they leave out on a cluster that is well, nothing is
-// repaired, and what cannot be told without it is said to be unclear, by the name of what is missing.
-func TestHiddenFields(t *testing.T) {
+// TestMissingStatusFieldsTriggerNoRecovery simulates agents of an older release, which report fewer fields. No omission may trigger a repair in a healthy cluster. Findings that depend on a missing field must be unclear and name the field.
+func TestMissingStatusFieldsTriggerNoRecovery(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
 		var err error
@@ -40,25 +37,25 @@ func TestHiddenFields(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			o := newObserver(t, family)
-			in := o.well()
-			o.hiddenHere(in)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			o := newObserver(t, flavor)
+			in := o.waitHealthy()
+			o.checkHiddenInAnalysis(in)
 			before := o.Pelorus("workflow", "list", "--all", "--json")
-			for _, hidden := range hides(t, seed) {
-				o.hiddenThere(hidden)
+			for _, hidden := range hiddenFieldSets(t, seed) {
+				o.checkHiddenInAgents(hidden)
 			}
 			if after := o.Pelorus("workflow", "list", "--all", "--json"); after != before {
-				t.Errorf("a control node has considered or begun something:\n%s", after)
+				t.Errorf("a control node considered or started a recovery:\n%s", after)
 			}
-			o.mends()
+			o.checkRepairsStillRun()
 		})
 	}
 }
 
-// hides are the fields that agents are made to leave out together, one after the other.
-func hides(t *testing.T, seed uint64) [][]presence.Path {
+// hiddenFieldSets returns the sets of fields for agents to omit, one set per restart.
+func hiddenFieldSets(t *testing.T, seed uint64) [][]presence.Path {
 	paths := presence.Paths(&tabletv1.FullStatus{})
 	if os.Getenv("PELORUS_LONG") != "" {
 		return slices.Collect(slices.Chunk(paths, 1))
@@ -66,14 +63,14 @@ func hides(t *testing.T, seed uint64) [][]presence.Path {
 	t.Logf("PELORUS_SEED=%d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	rng.Shuffle(len(paths), func(i, j int) { paths[i], paths[j] = paths[j], paths[i] })
-	return [][]presence.Path{paths[:sampled]}
+	return [][]presence.Path{paths[:sampledFields]}
 }
 
-// well waits until nothing is wrong and everybody reports of everybody, and returns what was gathered then.
-func (o *observer) well() evidence.Input {
+// waitHealthy waits until there are no findings and all tablets reach each other. It returns the evidence from that moment.
+func (o *observer) waitHealthy() evidence.Input {
 	o.t.Helper()
 	var in evidence.Input
-	o.WaitFor("a shard that is well", func() (err error) {
+	o.WaitFor("a healthy shard", func() (err error) {
 		if in, err = o.gather(); err != nil {
 			return err
 		}
@@ -83,42 +80,42 @@ func (o *observer) well() evidence.Input {
 			return fmt.Errorf("%d tablets, primary %q", len(w.Tablets), primary)
 		}
 		for _, t := range w.Tablets {
-			if err := seen(w, t.Alias, evidence.Answers); err != nil {
+			if err := checkPeerViews(w, t.Alias, evidence.Reachable); err != nil {
 				return err
 			}
 		}
-		if list := analyse(w); len(list) > 0 {
-			return fmt.Errorf("the findings are\n%s", all(list))
+		if list := analyze(w); len(list) > 0 {
+			return fmt.Errorf("the findings are\n%s", formatAll(list))
 		}
 		return nil
 	})
 	return in
 }
 
-// hiddenHere leaves each field in turn out of what was really reported: by all agents, by the primary's, by those of the replicas.
-func (o *observer) hiddenHere(in evidence.Input) {
+// checkHiddenInAnalysis removes each field in turn from real status reports and analyzes the result. It does so for all agents, for the primary only, and for the replicas only.
+func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 	o.t.Helper()
 	named := map[string]bool{} // facts whose absence was noticed
 	for _, p := range presence.Paths(&tabletv1.FullStatus{}) {
 		name := fieldName(p)
-		for who, hides := range map[string]func(alias string) bool{
+		for scope, hides := range map[string]func(alias string) bool{
 			"all":          func(string) bool { return true },
 			"the primary":  func(alias string) bool { return alias == in.Shard.GetPrimary() },
 			"the replicas": func(alias string) bool { return alias != in.Shard.GetPrimary() },
 		} {
-			for _, f := range analyse(evidence.Build(without(in, p, hides), in.RecordsAt)) {
+			for _, f := range analyze(evidence.Build(withoutField(in, p, hides), in.RecordsAt)) {
 				switch {
-				case f.Verdict != analysis.Unclear:
-					o.t.Errorf("without %s (%v) of %s: %v", name, p, who, f)
-				case !slices.ContainsFunc(f.Unknown(), func(u analysis.Used) bool { return within(u.Name, name) }):
-					o.t.Errorf("without %s (%v) of %s: %v does not name it", name, p, who, f)
+				case f.Status != analysis.Unclear:
+					o.t.Errorf("without %s (%v) of %s: %v", name, p, scope, f)
+				case !slices.ContainsFunc(f.UnknownFacts(), func(u analysis.UsedFact) bool { return factInField(u.Name, name) }):
+					o.t.Errorf("without %s (%v) of %s: %v does not name it", name, p, scope, f)
 				default:
 					named[name] = true
 				}
 			}
 		}
 	}
-	// Those whose absence nothing else makes up for.
+	// No other evidence can replace these fields.
 	for _, name := range []string{"server", "server.responding", "server.read_only", "own_type", "reign_term", "replication", "replication.configured", "server.executed"} {
 		if !named[name] {
 			o.t.Errorf("nothing is unclear without %s", name)
@@ -127,8 +124,8 @@ func (o *observer) hiddenHere(in evidence.Input) {
 	o.t.Logf("%d of %d fields make something unclear", len(named), len(presence.Paths(&tabletv1.FullStatus{})))
 }
 
-// without is what was gathered without a field of some tablets' reports.
-func without(in evidence.Input, p presence.Path, hides func(alias string) bool) evidence.Input {
+// withoutField returns a copy of in with a field removed from the selected tablets' reports.
+func withoutField(in evidence.Input, p presence.Path, hides func(alias string) bool) evidence.Input {
 	reports := map[string]evidence.Observation{}
 	for alias, r := range in.Reports {
 		if hides(alias) {
@@ -141,7 +138,7 @@ func without(in evidence.Input, p presence.Path, hides func(alias string) bool) 
 	return in
 }
 
-// fieldName is a field by its name, such as server.read_only.
+// fieldName returns the dotted name of a field, such as server.read_only.
 func fieldName(p presence.Path) string {
 	var parts []string
 	d := (&tabletv1.FullStatus{}).ProtoReflect().Descriptor()
@@ -153,13 +150,13 @@ func fieldName(p presence.Path) string {
 	return strings.Join(parts, ".")
 }
 
-// within says whether a fact, as findings name it, is a field or in it. What agents report of each other is named by whom it is about.
-func within(fact, field string) bool {
+// factInField reports whether a fact named in a finding is the given field or one of its subfields. Facts from peer reports are named after the tablet that they describe.
+func factInField(fact, field string) bool {
 	return fact == field || strings.HasPrefix(fact, field+".") || strings.HasPrefix(field, "peers") && strings.Contains(fact, "contact of")
 }
 
-// hiddenThere has all agents of the cluster start again without some fields.
-func (o *observer) hiddenThere(hidden []presence.Path) {
+// checkHiddenInAgents restarts all agents with the given fields hidden and checks that no repair is triggered.
+func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 	o.t.Helper()
 	began := time.Now()
 	var numbers, names []string
@@ -174,15 +171,15 @@ func (o *observer) hiddenThere(hidden []presence.Path) {
 			return err
 		}
 		for alias, r := range in.Reports {
-			has := func(p presence.Path) bool { return reported(r.Status.ProtoReflect(), p) }
+			has := func(p presence.Path) bool { return hasField(r.Status.ProtoReflect(), p) }
 			if r.Stale(in.RecordsAt) || r.Unreachable != "" || slices.ContainsFunc(hidden, has) {
-				return fmt.Errorf("%s has not begun to leave it out", alias)
+				return fmt.Errorf("%s does not omit the fields yet", alias)
 			}
 		}
 		return o.nothingToRepair(in)
 	})
-	end := time.Now().Add(watched)
-	o.WaitFor("the end of the watch", func() error {
+	end := time.Now().Add(observeDuration)
+	o.WaitFor("the end of the observation period", func() error {
 		in, err := o.gather()
 		if err == nil {
 			err = o.nothingToRepair(in)
@@ -200,11 +197,11 @@ func (o *observer) hiddenThere(hidden []presence.Path) {
 	o.t.Logf("without %s for %.1f s", name, time.Since(began).Seconds())
 }
 
-// mends shows that the control node, which did nothing for want of facts, does act upon what is certain.
-func (o *observer) mends() {
+// checkRepairsStillRun checks that the control node, which took no action on incomplete evidence, does act on a confirmed finding.
+func (o *observer) checkRepairsStillRun() {
 	o.t.Helper()
 	o.restartAgents("")
-	in := o.well()
+	in := o.waitHealthy()
 	alias := in.Shard.GetPrimary()
 	setType := func(typ topov1.TabletType) error {
 		return o.topo.UpdateTablet(o.t.Context(), alias, func(rec *topov1.Tablet) error { rec.Type = &typ; return nil })
@@ -221,23 +218,23 @@ func (o *observer) mends() {
 	})
 	o.WaitFor("the repair in the list", func() error {
 		if list := o.Pelorus("workflow", "list", "--all", "--json"); !strings.Contains(list, string(analysis.SetType)) {
-			return fmt.Errorf("there is\n%s", list)
+			return fmt.Errorf("workflows:\n%s", list)
 		}
 		return nil
 	})
 }
 
-// nothingToRepair wants nothing to be found but what is unclear.
+// nothingToRepair returns an error if any finding calls for a repair, including a blocked one.
 func (o *observer) nothingToRepair(in evidence.Input) error {
-	for _, f := range analyse(evidence.Build(in, in.RecordsAt)) {
-		if f.Verdict == analysis.Repair || f.Verdict == analysis.HeldBack {
-			return fmt.Errorf("it is found that %v", f)
+	for _, f := range analyze(evidence.Build(in, in.RecordsAt)) {
+		if f.Status == analysis.Repair || f.Status == analysis.Deferred {
+			return fmt.Errorf("unexpected finding: %v", f)
 		}
 	}
 	return nil
 }
 
-// restartAgents starts all agents again, with fields to hide.
+// restartAgents restarts all agents with the given status fields hidden.
 func (o *observer) restartAgents(hidden string) {
 	o.t.Helper()
 	o.t.Setenv("PELORUS_TABLET_HIDE_STATUS_FIELDS", hidden)
@@ -248,8 +245,8 @@ func (o *observer) restartAgents(hidden string) {
 	}
 }
 
-// reported says whether a message has a field, or any message of a list on the way to it.
-func reported(m protoreflect.Message, p presence.Path) bool {
+// hasField reports whether the field at path p is set. For a repeated field on the path, any element counts.
+func hasField(m protoreflect.Message, p presence.Path) bool {
 	f := m.Descriptor().Fields().ByNumber(p[0])
 	switch {
 	case !m.Has(f):
@@ -257,17 +254,17 @@ func reported(m protoreflect.Message, p presence.Path) bool {
 	case len(p) == 1:
 		return true
 	case !f.IsList():
-		return reported(m.Get(f).Message(), p[1:])
+		return hasField(m.Get(f).Message(), p[1:])
 	}
 	for i := range m.Get(f).List().Len() {
-		if reported(m.Get(f).List().Get(i).Message(), p[1:]) {
+		if hasField(m.Get(f).List().Get(i).Message(), p[1:]) {
 			return true
 		}
 	}
 	return false
 }
 
-func all(list []analysis.Finding) string {
+func formatAll(list []analysis.Finding) string {
 	var lines []string
 	for _, f := range list {
 		lines = append(lines, f.String())

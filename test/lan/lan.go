@@ -1,12 +1,8 @@
-// Package lan gives tests hosts of their own on one machine: each is a network, process and mount namespace, and all are joined by
-// wires that can be cut in either direction, slowed down and made lossy.
+// Package lan simulates several hosts on one machine. Each host has its own network, PID and mount namespaces. The link between two hosts can drop all packets, add delay or be lossy, separately in each direction.
 //
-// The wires are this process: each host has a TUN device whose other end is here, and what one sends is handed on to the other by
-// its address. So nothing listens on the machine's own addresses, no rule of a firewall is touched, and neither netem nor nftables
-// is needed. A host lives as long as the pipe to its first process is open: when the test's process ends, however it ends, the kernel
-// ends every process of every host and removes the devices.
+// The test process is the router: each host has a TUN device, and the process forwards packets by destination address. Nothing listens on the machine's own addresses, no firewall rules change, and neither netem nor nftables is needed. A host exists while the pipe to its init process is open. When the test process exits for any reason, the kernel kills the processes of all hosts and removes the devices.
 //
-// It knows nothing of Pelorus, starts nothing by itself, and does not restart hosts. It carries IPv4 only, and knows no names.
+// The package is independent of Pelorus. It supports only IPv4, resolves no names, and cannot restart a host.
 package lan
 
 import (
@@ -21,79 +17,78 @@ import (
 )
 
 const (
-	// maxHosts is what fits into the last byte of an address.
+	// maxHosts is limited by the last octet of the address.
 	maxHosts = 250
-	// mtu is far above a real network's: fewer packets cost this process less.
+	// mtu is much larger than on a real network, to reduce the forwarding cost.
 	mtu = 65000
-	// wireQueue bounds the packets on their way over a slow wire; more are lost, as in a router.
-	wireQueue = 1024
+	// maxQueuedPackets limits the packets in flight on a link with delay. Further packets are dropped, as in a router.
+	maxQueuedPackets = 1024
 )
 
-// Wire is how packets of one direction between two hosts fare. The zero value is a good wire.
-type Wire struct {
-	// Cut loses everything, without a word to the sender.
-	Cut bool
-	// Closed are TCP ports of the receiver to which nothing gets through, as behind a firewall that lets nobody in: what it connects to itself it reaches.
-	Closed []uint16
-	// Delay is how long each packet takes.
+// Link configures one direction of the connection between two hosts. The zero value is a healthy link.
+type Link struct {
+	// Down drops all packets silently.
+	Down bool
+	// BlockedPorts are destination TCP ports whose packets are dropped, as by an inbound firewall. The receiver's outgoing connections still work.
+	BlockedPorts []uint16
+	// Delay is the latency added to each packet.
 	Delay time.Duration
-	// Loss is the share of packets that are lost, 0 to 1.
+	// Loss is the fraction of packets dropped, from 0 to 1.
 	Loss float64
 }
 
-// Lan is hosts and the wires between them. It is safe for concurrent use.
+// Lan is a set of hosts and the links between them. It is safe for concurrent use.
 type Lan struct {
 	t testing.TB
-	// together says that all hosts are in the network of the first one.
-	together bool
-	stop     chan struct{}
-	done     sync.WaitGroup
+	// sharedNetwork is true if all hosts use the first host's network namespace.
+	sharedNetwork bool
+	stop          chan struct{}
+	done          sync.WaitGroup
 
 	mu    sync.Mutex
 	hosts []*Host
-	// wires by sender and receiver; those that were never changed are not there.
-	wires sync.Map // pair → *wire
+	// links is keyed by sender and receiver. Links that were never configured have no entry.
+	links sync.Map // pair → *linkState
 	rng   *rand.Rand
 }
 
-// pair is a direction between two hosts, by the last bytes of their addresses.
+// pair identifies a link by the last octets of the sender's and receiver's addresses.
 type pair struct{ from, to byte }
 
-// wire is a Wire in use.
-type wire struct {
-	now   atomic.Pointer[Wire]
-	queue chan parcel
+// linkState holds a link's current configuration and its delayed packets.
+type linkState struct {
+	config atomic.Pointer[Link]
+	queue  chan delayedPacket
 }
 
-// parcel is a packet that arrives later.
-type parcel struct {
+// delayedPacket is a packet and its delivery time.
+type delayedPacket struct {
 	at     time.Time
 	packet []byte
 }
 
-// New makes a network without hosts; it ends with the test. Where the kernel refuses namespaces to this user the test is skipped.
+// New creates an empty network that is removed when the test ends. It skips the test if the user cannot create namespaces.
 func New(t testing.TB) *Lan {
 	t.Helper()
-	Need(t)
+	SkipIfUnsupported(t)
 	l := &Lan{t: t, stop: make(chan struct{}), rng: rand.New(rand.NewPCG(1, 2))}
 	t.Cleanup(l.close)
 	return l
 }
 
-// Need skips the test where the kernel refuses namespaces to this user.
-func Need(t testing.TB) {
+// SkipIfUnsupported skips the test if the user cannot create namespaces.
+func SkipIfUnsupported(t testing.TB) {
 	t.Helper()
-	if err := possible(); err != nil {
-		t.Skipf("hosts of their own are not possible here: %v (root may make them, unless a container's runtime forbids it)", err)
+	if err := checkSupported(); err != nil {
+		t.Skipf("cannot create simulated hosts: %v (run as root; a container runtime may still forbid namespaces)", err)
 	}
 }
 
-// Together is New for hosts that share the network of the first one, which is as fast as the kernel: packets do not pass this process, whose
-// share of a busy machine shows in the figures. Each host has its address there, but there are no wires that could be changed.
-func Together(t testing.TB) *Lan {
+// NewShared is like New, but all hosts share the first host's network namespace, each with its own address. Packets bypass the test process, whose forwarding would distort timings on a busy machine. Links cannot be configured.
+func NewShared(t testing.TB) *Lan {
 	t.Helper()
 	l := New(t)
-	l.together = true
+	l.sharedNetwork = true
 	return l
 }
 
@@ -108,22 +103,22 @@ func (l *Lan) close() {
 	l.done.Wait()
 }
 
-// Set changes the wire from one host to another, in this direction only.
-func (l *Lan) Set(from, to *Host, w Wire) {
+// Set configures the link from one host to another, in that direction only.
+func (l *Lan) Set(from, to *Host, w Link) {
 	l.t.Helper()
-	if l.together {
-		l.t.Fatalf("there are no wires between hosts of one network: %s to %s", from.name, to.name)
+	if l.sharedNetwork {
+		l.t.Fatalf("cannot configure the link from %s to %s on a shared network", from.name, to.name)
 	}
-	v, loaded := l.wires.LoadOrStore(pair{from.last, to.last}, &wire{queue: make(chan parcel, wireQueue)})
-	x := v.(*wire)
-	x.now.Store(&w)
+	v, loaded := l.links.LoadOrStore(pair{from.octet, to.octet}, &linkState{queue: make(chan delayedPacket, maxQueuedPackets)})
+	x := v.(*linkState)
+	x.config.Store(&w)
 	if !loaded {
 		l.done.Go(func() { l.drain(x.queue, to) })
 	}
 }
 
-// Between changes the wires of every host of a group to every host of another, in both directions.
-func (l *Lan) Between(group, others []*Host, w Wire) {
+// Between configures all links between two groups of hosts, in both directions.
+func (l *Lan) Between(group, others []*Host, w Link) {
 	for _, a := range group {
 		for _, b := range others {
 			if a != b {
@@ -134,7 +129,7 @@ func (l *Lan) Between(group, others []*Host, w Wire) {
 	}
 }
 
-// Others are all hosts but these.
+// Others returns all hosts that are not in group.
 func (l *Lan) Others(group ...*Host) []*Host {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,16 +146,16 @@ next:
 	return out
 }
 
-// Heal makes all wires good.
-func (l *Lan) Heal() {
-	l.wires.Range(func(_, v any) bool {
-		v.(*wire).now.Store(&Wire{})
+// ResetLinks restores all links to the healthy state.
+func (l *Lan) ResetLinks() {
+	l.links.Range(func(_, v any) bool {
+		v.(*linkState).config.Store(&Link{})
 		return true
 	})
 }
 
-// carry hands a host's packet on to the host that it is for.
-func (l *Lan) carry(from *Host, packet []byte) {
+// route forwards a packet to its destination host, subject to the link's configuration.
+func (l *Lan) route(from *Host, packet []byte) {
 	to, ok := destination(packet)
 	if !ok {
 		return
@@ -174,32 +169,32 @@ func (l *Lan) carry(from *Host, packet []byte) {
 	if receiver == nil {
 		return
 	}
-	v, ok := l.wires.Load(pair{from.last, to})
+	v, ok := l.links.Load(pair{from.octet, to})
 	if !ok {
 		receiver.receive(packet)
 		return
 	}
-	x := v.(*wire)
-	switch w := x.now.Load(); {
-	case w.Cut || w.Loss > 0 && l.chance() < w.Loss || len(w.Closed) > 0 && slices.Contains(w.Closed, port(packet)):
-	case w.Delay > 0 || len(x.queue) > 0: // behind those that are on their way
+	x := v.(*linkState)
+	switch w := x.config.Load(); {
+	case w.Down || w.Loss > 0 && l.randFloat() < w.Loss || len(w.BlockedPorts) > 0 && slices.Contains(w.BlockedPorts, port(packet)):
+	case w.Delay > 0 || len(x.queue) > 0: // keep the order of queued packets
 		select {
-		case x.queue <- parcel{time.Now().Add(w.Delay), append([]byte(nil), packet...)}:
-		default: // lost
+		case x.queue <- delayedPacket{time.Now().Add(w.Delay), append([]byte(nil), packet...)}:
+		default: // queue full: drop
 		}
 	default:
 		receiver.receive(packet)
 	}
 }
 
-func (l *Lan) chance() float64 {
+func (l *Lan) randFloat() float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.rng.Float64()
 }
 
-// drain delivers what is on its way over a slow wire.
-func (l *Lan) drain(queue <-chan parcel, to *Host) {
+// drain delivers each delayed packet when it is due.
+func (l *Lan) drain(queue <-chan delayedPacket, to *Host) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -218,7 +213,7 @@ func (l *Lan) drain(queue <-chan parcel, to *Host) {
 	}
 }
 
-// destination is the last byte of the address that an IPv4 packet goes to; false for any other packet.
+// destination returns the last octet of a packet's destination. It returns false unless the packet is IPv4 and addressed to this network.
 func destination(packet []byte) (byte, bool) {
 	const header = 20
 	if len(packet) < header || packet[0]>>4 != 4 {
@@ -228,7 +223,7 @@ func destination(packet []byte) (byte, bool) {
 	return byte(to), to>>8 == prefix
 }
 
-// port is the TCP port that an IPv4 packet goes to; 0 for any other packet.
+// port returns the destination port of an IPv4 TCP packet, or 0 for other packets.
 func port(packet []byte) uint16 {
 	const tcp, toPort = 6, 2
 	header := int(packet[0]&0xf) * 4
@@ -238,7 +233,7 @@ func port(packet []byte) uint16 {
 	return binary.BigEndian.Uint16(packet[header+toPort:])
 }
 
-// prefix is the network's, 10.77.0.0/24.
+// prefix is the network prefix, 10.77.0.0/24.
 const prefix = 10<<16 | 77<<8
 
-func address(last byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 77, 0, last}) }
+func address(octet byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 77, 0, octet}) }

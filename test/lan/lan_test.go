@@ -16,11 +16,11 @@ import (
 	"time"
 )
 
-// listen answers each connection to port 1 of a host by what it was sent.
-func listen(t *testing.T, h *Host) {
+// serveEcho runs an echo server on port 1 of a host.
+func serveEcho(t *testing.T, h *Host) {
 	t.Helper()
 	var l net.Listener
-	err := h.inside(func() (err error) {
+	err := h.inNetNS(func() (err error) {
 		l, err = net.Listen("tcp4", netip.AddrPortFrom(h.Addr(), 1).String())
 		return err
 	})
@@ -39,8 +39,8 @@ func listen(t *testing.T, h *Host) {
 	}()
 }
 
-// call connects to port 1 of a host, sends a word and wants it back, all within limit. It returns how long that took.
-func call(from, to *Host, limit time.Duration) (time.Duration, error) {
+// echo connects to a host's echo server and completes one round trip within limit. It returns the elapsed time.
+func echo(from, to *Host, limit time.Duration) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	began := time.Now()
@@ -60,29 +60,29 @@ func call(from, to *Host, limit time.Duration) (time.Duration, error) {
 		return 0, err
 	}
 	if string(buf) != "word" {
-		return 0, fmt.Errorf("%q came back", buf)
+		return 0, fmt.Errorf("unexpected echo %q", buf)
 	}
 	return time.Since(began), nil
 }
 
 const (
-	patience   = 10 * time.Second
-	impatience = 300 * time.Millisecond
+	longTimeout  = 10 * time.Second
+	shortTimeout = 300 * time.Millisecond
 )
 
-func TestWires(t *testing.T) {
+func TestLinkFaults(t *testing.T) {
 	l := New(t)
 	a, b, c := l.Host("a"), l.Host("b"), l.Host("c")
 	for _, h := range []*Host{a, b, c} {
-		listen(t, h)
+		serveEcho(t, h)
 	}
 	reaches := func(from, to *Host, want bool) time.Duration {
 		t.Helper()
-		limit := patience
+		limit := longTimeout
 		if !want {
-			limit = impatience
+			limit = shortTimeout
 		}
-		took, err := call(from, to, limit)
+		took, err := echo(from, to, limit)
 		if want != (err == nil) {
 			t.Errorf("%s to %s: %v, want an answer: %v", from.Name(), to.Name(), err, want)
 		}
@@ -91,45 +91,45 @@ func TestWires(t *testing.T) {
 	reaches(a, b, true)
 	reaches(a, a, true)
 
-	l.Between([]*Host{a}, l.Others(a), Wire{Cut: true})
+	l.Between([]*Host{a}, l.Others(a), Link{Down: true})
 	reaches(a, b, false)
 	reaches(c, a, false)
 	reaches(b, c, true)
 	reaches(a, a, true)
-	l.Heal()
+	l.ResetLinks()
 	reaches(a, b, true)
 
-	l.Set(b, a, Wire{Closed: []uint16{2, 1}})
+	l.Set(b, a, Link{BlockedPorts: []uint16{2, 1}})
 	reaches(b, a, false)
 	reaches(a, b, true)
-	l.Set(b, a, Wire{Closed: []uint16{2}})
+	l.Set(b, a, Link{BlockedPorts: []uint16{2}})
 	reaches(b, a, true)
 
 	const slow = 50 * time.Millisecond
-	l.Set(a, b, Wire{Delay: slow})
-	if took := reaches(b, a, true); took < slow { // answers go the slow way
-		t.Errorf("an answer over a slow wire took %v", took)
+	l.Set(a, b, Link{Delay: slow})
+	if took := reaches(b, a, true); took < slow { // responses use the slow link
+		t.Errorf("a response over a slow link took only %v", took)
 	}
-	l.Set(a, b, Wire{Loss: 1})
+	l.Set(a, b, Link{Loss: 1})
 	reaches(a, b, false)
-	l.Set(a, b, Wire{Loss: 0.2})
-	// The time until a packet is sent again doubles each time: five in a row that are lost take half a minute.
-	if _, err := call(a, b, time.Minute); err != nil {
+	l.Set(a, b, Link{Loss: 0.2})
+	// The TCP retransmission timeout doubles each time, so five consecutive losses take half a minute.
+	if _, err := echo(a, b, time.Minute); err != nil {
 		t.Errorf("a to b, with packets lost: %v", err)
 	}
 }
 
-// TestOneWay sends datagrams: these need no answer.
-func TestOneWay(t *testing.T) {
+// TestOneWayPartition uses UDP, which needs no packets in the opposite direction.
+func TestOneWayPartition(t *testing.T) {
 	l := New(t)
 	a, b := l.Host("a"), l.Host("b")
-	l.Set(a, b, Wire{Cut: true})
+	l.Set(a, b, Link{Down: true})
 	var atA, atB net.PacketConn
 	for _, x := range []struct {
 		host *Host
 		conn *net.PacketConn
 	}{{a, &atA}, {b, &atB}} {
-		err := x.host.inside(func() (err error) {
+		err := x.host.inNetNS(func() (err error) {
 			*x.conn, err = net.ListenPacket("udp4", netip.AddrPortFrom(x.host.Addr(), 2).String())
 			return err
 		})
@@ -145,9 +145,9 @@ func TestOneWay(t *testing.T) {
 		if _, err := x.from.WriteTo([]byte("word"), x.to.LocalAddr()); err != nil {
 			t.Fatal(err)
 		}
-		limit := patience
+		limit := longTimeout
 		if !x.want {
-			limit = impatience
+			limit = shortTimeout
 		}
 		if err := x.to.SetReadDeadline(time.Now().Add(limit)); err != nil {
 			t.Fatal(err)
@@ -158,27 +158,27 @@ func TestOneWay(t *testing.T) {
 	}
 }
 
-// TestTogether: hosts of one network reach each other at their own addresses, not only by way of the first, and have their own processes.
-func TestTogether(t *testing.T) {
-	l := Together(t)
+// TestSharedNetwork checks that hosts on a shared network reach each other at their own addresses, even without the first host, and have separate processes.
+func TestSharedNetwork(t *testing.T) {
+	l := NewShared(t)
 	a, b, c := l.Host("a"), l.Host("b"), l.Host("c")
-	listen(t, b)
+	serveEcho(t, b)
 	for _, from := range []*Host{a, c} {
-		if _, err := call(from, b, patience); err != nil {
+		if _, err := echo(from, b, longTimeout); err != nil {
 			t.Errorf("%s to b: %v", from.Name(), err)
 		}
-		if _, err := call(b, from, impatience); err == nil {
-			t.Errorf("who listens on b answers for %s", from.Name())
+		if _, err := echo(b, from, shortTimeout); err == nil {
+			t.Errorf("the listener on b accepted a connection for %s", from.Name())
 		}
 	}
 	sleep := exec.Command("sleep", "1000")
 	if err := b.Start(sleep); err != nil {
 		t.Fatal(err)
 	}
-	go func() { _ = sleep.Wait() }() // it is killed with its host, which waits for its end
+	go func() { _ = sleep.Wait() }() // powering off the host waits until the process is reaped
 	a.PowerOff()
-	if _, err := call(c, b, patience); err != nil {
-		t.Errorf("the network has ended with its first host: %v", err)
+	if _, err := echo(c, b, longTimeout); err != nil {
+		t.Errorf("the network stopped working without its first host: %v", err)
 	}
 	if list, err := c.Processes(); err != nil || len(list) != 0 {
 		t.Errorf("the processes of c are %v, %v", list, err)
@@ -192,7 +192,7 @@ func TestHost(t *testing.T) {
 	l := New(t)
 	h := l.Host("h")
 	dir := t.TempDir()
-	h.Disk(dir, 1<<20)
+	h.MountDisk(dir, 1<<20)
 	var out strings.Builder
 	cmd := exec.Command("sh", "-c", "echo $$; echo here > "+filepath.Join(dir, "file"))
 	cmd.Stdout = &out
@@ -206,18 +206,18 @@ func TestHost(t *testing.T) {
 		t.Errorf("the file on the host's disk has %q: %v", b, err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "file")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the host's disk is seen on the machine: %v", err)
+		t.Errorf("the host's disk is visible outside the host: %v", err)
 	}
 	if err := os.WriteFile(h.Path(filepath.Join(dir, "large")), make([]byte, 2<<20), 0o600); err == nil {
-		t.Error("a disk takes more than its size")
+		t.Error("the disk accepted more data than its size")
 	}
 
-	// A process that outlives the command that started it ends with its host.
+	// An orphaned background process must die with its host.
 	if err := h.Run(exec.Command("sh", "-c", "sleep 1000 > /dev/null 2>&1 &")); err != nil {
 		t.Fatal(err)
 	}
 	var list []Process
-	sleeping := func() bool { // until then it is the shell's copy, which is about to become it
+	sleeping := func() bool { // before exec, the process is still a fork of the shell
 		var err error
 		list, err = h.Processes()
 		return err == nil && len(list) == 1 && strings.Join(list[0].Args, " ") == "sleep 1000"
@@ -229,19 +229,19 @@ func TestHost(t *testing.T) {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	// So does one that stands still.
-	still := exec.Command("sleep", "1000")
-	if err := h.Start(still); err != nil {
+	// A paused process must die too.
+	paused := exec.Command("sleep", "1000")
+	if err := h.Start(paused); err != nil {
 		t.Fatal(err)
 	}
-	if err := still.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := paused.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- still.Wait() }()
+	go func() { ended <- paused.Wait() }()
 	h.PowerOff()
 	if err := <-ended; err == nil {
-		t.Error("a process has ended well, though its host was switched off")
+		t.Error("a process exited successfully although its host was powered off")
 	}
 	if _, err := os.Stat(fmt.Sprintf("/proc/%d", list[0].Pid)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a process has survived its host: %v", err)
@@ -249,29 +249,29 @@ func TestHost(t *testing.T) {
 	h.PowerOff()
 }
 
-// crashes tells a test binary to make a host, say which process runs on it, and wait for its own end.
-const crashes = "PELORUS_LAN_CRASHES"
+// crashChildEnv instructs the test binary to create a host, print its PIDs, and wait to be killed.
+const crashChildEnv = "PELORUS_LAN_CRASHES"
 
-// TestCrash kills a test's process: nothing of its hosts may be left.
+// TestCrash kills a test process and checks that no process of its hosts survives.
 func TestCrash(t *testing.T) {
-	if os.Getenv(crashes) != "" {
+	if os.Getenv(crashChildEnv) != "" {
 		h := New(t).Host("h")
 		if err := h.Run(exec.Command("sh", "-c", "sleep 1000 > /dev/null 2>&1 &")); err != nil {
 			t.Fatal(err)
 		}
 		list, err := h.Processes()
-		for end := time.Now().Add(patience); err == nil && len(list) != 1 && time.Now().Before(end); { // the shell that began it may still be ending
+		for end := time.Now().Add(longTimeout); err == nil && len(list) != 1 && time.Now().Before(end); { // the parent shell may still be exiting
 			list, err = h.Processes()
 		}
 		if err != nil || len(list) != 1 {
 			t.Fatalf("%v: %v", list, err)
 		}
-		fmt.Println("pids", list[0].Pid, h.first.Process.Pid)
+		fmt.Println("pids", list[0].Pid, h.initCmd.Process.Pid)
 		select {}
 	}
-	New(t) // skips where hosts are not possible
+	New(t) // skips the test if namespaces are unavailable
 	cmd := exec.Command(os.Args[0], "-test.run=^TestCrash$")
-	cmd.Env = append(os.Environ(), crashes+"=1")
+	cmd.Env = append(os.Environ(), crashChildEnv+"=1")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -281,13 +281,13 @@ func TestCrash(t *testing.T) {
 	}
 	var pids [2]int
 	if n, err := fmt.Fscanf(out, "pids %d %d\n", &pids[0], &pids[1]); n != 2 {
-		t.Errorf("the process that is to crash does not begin: %v", err)
+		t.Errorf("the child process did not start: %v", err)
 	}
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = cmd.Wait() // it was killed: how it ended says nothing
-	deadline := time.Now().Add(patience)
+	_ = cmd.Wait() // killed, so the exit status is irrelevant
+	deadline := time.Now().Add(longTimeout)
 	for _, pid := range pids {
 		for gone := false; !gone; {
 			_, err := os.Stat(fmt.Sprintf("/proc/%d", pid))

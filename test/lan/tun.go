@@ -11,7 +11,7 @@ import (
 
 const tunDevice = "/dev/net/tun"
 
-// openTun makes the network device of a host, with its address, in the network of this thread, and returns the other end.
+// openTun creates a TUN device with the given address in the current thread's network namespace. It returns the file that carries the device's packets.
 func openTun(addr netip.Addr) (*os.File, error) {
 	fd, err := unix.Open(tunDevice, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -20,11 +20,11 @@ func openTun(addr netip.Addr) (*os.File, error) {
 	if err := setUp(fd, addr); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
-	// Only now: a file is watched for readiness from its beginning, and a device without a name is not ready for anything.
+	// NewFile must come after setUp: it registers fd with the poller, and an unnamed TUN device is not pollable.
 	return os.NewFile(uintptr(fd), tunDevice), nil
 }
 
-// setUp names the device that fd has opened, gives it an address and its size, and starts it and the loopback device.
+// setUp names the TUN device, sets its address and MTU, and brings up both it and the loopback device.
 func setUp(fd int, addr netip.Addr) error {
 	dev, err := unix.NewIfreq("eth0")
 	if err != nil {
@@ -32,27 +32,27 @@ func setUp(fd int, addr netip.Addr) error {
 	}
 	dev.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, dev); err != nil {
-		return fmt.Errorf("make a TUN device: %w", err)
+		return fmt.Errorf("create a TUN device: %w", err)
 	}
 	return configure([]setting{
-		{"lo", "start", unix.SIOCSIFFLAGS, flags},
-		{"eth0", "give an address to", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(addr.AsSlice()) }},
-		{"eth0", "give a network to", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }},
-		{"eth0", "size", unix.SIOCSIFMTU, func(r *unix.Ifreq) error { r.SetUint32(mtu); return nil }},
-		{"eth0", "start", unix.SIOCSIFFLAGS, flags},
+		{"lo", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
+		{"eth0", "set the address of", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(addr.AsSlice()) }},
+		{"eth0", "set the netmask of", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }},
+		{"eth0", "set the MTU of", unix.SIOCSIFMTU, func(r *unix.Ifreq) error { r.SetUint32(mtu); return nil }},
+		{"eth0", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
 	})
 }
 
-// addLocal gives the loopback device of this thread's network the address of a host, and starts it.
-func addLocal(last byte) error {
+// addLoopbackAddr brings up the loopback device of the current network namespace and adds a host's address to it.
+func addLoopbackAddr(octet byte) error {
 	return configure([]setting{
-		{"lo", "start", unix.SIOCSIFFLAGS, flags},
-		{fmt.Sprintf("lo:%d", last), "give an address to", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(address(last).AsSlice()) }},
-		{fmt.Sprintf("lo:%d", last), "give a network to", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 255}) }},
+		{"lo", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
+		{fmt.Sprintf("lo:%d", octet), "set the address of", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(address(octet).AsSlice()) }},
+		{fmt.Sprintf("lo:%d", octet), "set the netmask of", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 255}) }},
 	})
 }
 
-// setting is a request about a network device.
+// setting is an ioctl on a network device.
 type setting struct {
 	device, what string
 	request      uint
@@ -62,7 +62,7 @@ type setting struct {
 func configure(settings []setting) error {
 	sock, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("make a socket: %w", err)
+		return fmt.Errorf("create a socket: %w", err)
 	}
 	defer unix.Close(sock)
 	for _, s := range settings {
@@ -80,7 +80,7 @@ func configure(settings []setting) error {
 	return nil
 }
 
-func flags(r *unix.Ifreq) error {
+func setUpFlags(r *unix.Ifreq) error {
 	r.SetUint16(unix.IFF_UP | unix.IFF_RUNNING)
 	return nil
 }

@@ -1,8 +1,6 @@
-// Package ledger is a load that keeps books: clients write rows at a steady rate and note what they were told of each, others read
-// what was acknowledged last, and afterwards it can be said how long no write was acknowledged, whether an acknowledged row is lost, whether
-// a row that was said to have failed is there, whether a read was stale, and which errors were told to whom.
+// Package workload runs SQL clients and checks their history. Writers insert rows at a steady rate and record each outcome, while readers look up the most recently acknowledged rows. The history reveals write downtime, lost acknowledged rows, rows of writes reported as failed, stale reads and each client's errors.
 //
-// It knows a database by SQL only, and nothing of what is done to it. It does not judge how long a gap may be.
+// The package uses only SQL and is unaware of injected faults. The caller decides how much downtime is acceptable.
 package ledger
 
 import (
@@ -19,61 +17,60 @@ import (
 )
 
 const (
-	// Connections write at Rate rows per second, all together.
+	// Connections is the number of writers. Together they insert Rate rows per second.
 	Connections = 8
 	Rate        = 200
-	// beat is how often each of them writes. They begin one after the other, so that the writes are spread evenly and a gap is known to
-	// some milliseconds.
-	beat = time.Second * Connections / Rate
-	// readBeat is how often each reader reads.
-	readBeat = 20 * time.Millisecond
-	// stuck is how long a statement may take; more is an error of its own kind, since a client has given up by then.
-	stuck = 30 * time.Second
-	// reconnectPause is the time between two attempts to connect.
-	reconnectPause = 20 * time.Millisecond
+	// writeInterval is the time between the writes of one writer. Writers start staggered, so that gaps are measured to within a few milliseconds.
+	writeInterval = time.Second * Connections / Rate
+	// readInterval is the time between the reads of one reader.
+	readInterval = 20 * time.Millisecond
+	// statementTimeout limits each statement. Exceeding it is an error, because a real client would have given up.
+	statementTimeout = 30 * time.Second
+	// reconnectDelay is the time between two attempts to connect.
+	reconnectDelay = 20 * time.Millisecond
 )
 
-// Table is what the rows are written to. With `numeric` as the vindex of id the groups are the shards of equal key ranges.
+// Table is the table that the workload writes. With a `numeric` vindex on id and equal key ranges, each group of rows maps to one shard.
 const Table = "ledger"
 
-// DDL makes the table.
+// DDL creates the table.
 const DDL = "CREATE TABLE " + Table + " (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, told BIGINT NOT NULL)"
 
-// outcome is what a client was told of a write.
+// outcome is the result of a write as reported to its client.
 type outcome int
 
 const (
 	acknowledged outcome = iota
-	// unknown is the honest answer when nobody can say: a code of Pelorus says so in words.
+	// unknown means that a Pelorus error code explicitly reported an unknown outcome.
 	unknown
 	failed
-	// rolledBack is a transaction of which its client was told that nothing was done and all of it may be run again.
+	// rolledBack means that the transaction was reported as rolled back and safe to retry.
 	rolledBack
-	// cut is a write that was under way when the load ended: it was told nothing.
-	cut
+	// interrupted means that the write was in flight when the workload stopped.
+	interrupted
 )
 
 // entry is one write.
 type entry struct {
-	ids     []uint64  // the rows; one unless it is a transaction
-	at      time.Time // when its client was told
+	ids     []uint64  // one row unless the write is a transaction
+	at      time.Time // when the client received the result
 	outcome outcome
 }
 
 // client is a connection that writes.
 type client struct {
-	group     int
-	transacts bool
-	mu        sync.Mutex
-	entries   []entry
+	group         int
+	transactional bool
+	mu            sync.Mutex
+	entries       []entry
 	// rows is how many writes were acknowledged.
 	rows atomic.Int64
-	// last is the row that was acknowledged last; 0 before the first.
+	// last is the ID of the most recently acknowledged row, or 0 if there is none.
 	last atomic.Uint64
 }
 
-// Ledger is a load under way, or over. It is safe for concurrent use.
-type Ledger struct {
+// Workload is a running or stopped set of clients and their history. It is safe for concurrent use.
+type Workload struct {
 	t      testing.TB
 	cancel context.CancelFunc
 	ctx    context.Context
@@ -83,146 +80,145 @@ type Ledger struct {
 	clients [Connections]*client
 	groups  int
 	next    atomic.Uint64
-	// way is held while a statement is under way. It guards db, whose connections are used.
-	way sync.RWMutex
-	db  *sql.DB
+	// dbMu guards db. It is read-locked while a statement is in flight.
+	dbMu sync.RWMutex
+	db   *sql.DB
 
 	mu     sync.Mutex
-	errors []told
-	stale  []told
-	// transacting are the clients that Transact has added.
-	transacting []*client
+	errors []clientError
+	stale  []clientError
+	// txnClients are the clients added by AddTransactions.
+	txnClients []*client
 }
 
-// told is what a client was told, or read, that it should not have been.
-type told struct {
+// clientError is an error or a stale read that a client observed.
+type clientError struct {
 	at     time.Time
 	client string
 	text   string
-	// counted errors are those that the books of their clients have: what is told is what a client must reckon with.
-	counted bool
+	// expected marks errors that applications must handle: unknown outcomes and rollbacks. They are counted in the client's history.
+	expected bool
 }
 
-// Start starts the clients, which share the groups, and two readers. The table must be there and empty. The load ends with
-// the test, or with Stop.
-func Start(t testing.TB, db *sql.DB, groups int) *Ledger {
+// Start starts the writers, spread over the groups, and two readers. The table must exist and be empty. The workload runs until Stop is called or the test ends.
+func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	l := &Ledger{t: t, cancel: cancel, ctx: ctx, began: time.Now(), db: db, groups: groups}
-	// No two ledgers give the same id: what was under way when one ended may still come.
-	l.next.Store(uint64(l.began.UnixMicro()))
-	t.Cleanup(l.Stop)
-	for i := range l.clients {
+	w := &Workload{t: t, cancel: cancel, ctx: ctx, began: time.Now(), db: db, groups: groups}
+	// IDs must be unique across workloads, because a write of an earlier workload may still be in flight.
+	w.next.Store(uint64(w.began.UnixMicro()))
+	t.Cleanup(w.Stop)
+	for i := range w.clients {
 		c := &client{group: i % groups}
-		l.clients[i] = c
-		l.done.Go(func() {
-			wait(l.ctx, time.Duration(i)*beat/Connections)
-			l.write(c, fmt.Sprintf("client %d", i), beat, l.oneRow)
+		w.clients[i] = c
+		w.done.Go(func() {
+			wait(w.ctx, time.Duration(i)*writeInterval/Connections)
+			w.writeLoop(c, fmt.Sprintf("client %d", i), writeInterval, w.insertOne)
 		})
 	}
 	for i := range 2 {
-		l.done.Go(func() { l.read(nil, fmt.Sprintf("reader %d", i), true) })
+		w.done.Go(func() { w.readLoop(nil, fmt.Sprintf("reader %d", i), true) })
 	}
-	return l
+	return w
 }
 
-// Read adds a reader by another way, such as another gateway, whose errors do not count. What it reads must be right all the same.
-func (l *Ledger) Read(db *sql.DB, name string) { l.done.Go(func() { l.read(db, name, false) }) }
-
-// Hold waits until no statement of the load is under way, and keeps more from being sent until goOn is called. Readers that came by Read
-// are not held.
-func (l *Ledger) Hold() (goOn func()) {
-	l.way.Lock()
-	return l.way.Unlock
+// AddReader adds a reader with its own pool, for example to another gateway. Its errors are ignored, but its stale reads are recorded.
+func (w *Workload) AddReader(db *sql.DB, name string) {
+	w.done.Go(func() { w.readLoop(db, name, false) })
 }
 
-// Use sends clients and readers another way from their next statement on, as a balancer does before it takes out a gateway; those
-// that came by Read stay. When it returns nobody uses the way before.
-func (l *Ledger) Use(db *sql.DB) {
-	defer l.Hold()()
-	l.db = db
+// Pause waits for in-flight statements and blocks new ones until resume is called. Readers added by AddReader are not paused.
+func (w *Workload) Pause() (resume func()) {
+	w.dbMu.Lock()
+	return w.dbMu.Unlock
 }
 
-// Stop ends the load.
-func (l *Ledger) Stop() {
-	l.cancel()
-	l.done.Wait()
+// SwitchDB moves writers and readers to db, as a load balancer does before a gateway is removed. When it returns, no statement uses the previous pool. Readers added by AddReader are not moved.
+func (w *Workload) SwitchDB(db *sql.DB) {
+	defer w.Pause()()
+	w.db = db
 }
 
-// row is a new one of a group.
-func (l *Ledger) row(group int) uint64 {
-	return uint64(group)*(1<<63/uint64(l.groups)*2) + l.next.Add(1)
+// Stop stops all clients and waits for them.
+func (w *Workload) Stop() {
+	w.cancel()
+	w.done.Wait()
 }
 
-// write is a client's life: a write each beat, on a connection that is replaced after an error.
-func (l *Ledger) write(c *client, name string, every time.Duration, one write) {
-	tick := time.NewTicker(every)
+// nextID returns an unused row ID in a group.
+func (w *Workload) nextID(group int) uint64 {
+	return uint64(group)*(1<<63/uint64(w.groups)*2) + w.next.Add(1)
+}
+
+// writeLoop performs one write per interval and reconnects after an error.
+func (w *Workload) writeLoop(c *client, name string, interval time.Duration, write writeFunc) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	var s seat
+	var s clientConn
 	defer func() { discard(s.conn) }()
-	for l.ctx.Err() == nil {
-		if !l.writeOne(c, &s, name, one) {
+	for w.ctx.Err() == nil {
+		if !w.writeOne(c, &s, name, write) {
 			continue
 		}
 		select {
 		case <-tick.C:
-		case <-l.ctx.Done():
+		case <-w.ctx.Done():
 		}
 	}
 }
 
-// write is what a client sends: it returns the rows and what it was told.
-type write func(ctx context.Context, c *client, conn *sql.Conn) (ids []uint64, err error)
+// writeFunc performs one write and returns the IDs of its rows and its result.
+type writeFunc func(ctx context.Context, c *client, conn *sql.Conn) (ids []uint64, err error)
 
-// seat is a client's connection and whose it is; it has none at first, and after an error.
-type seat struct {
+// clientConn is a client's connection and the pool it came from. conn is nil initially and after an error.
+type clientConn struct {
 	db   *sql.DB
 	conn *sql.Conn
 }
 
-// writeOne writes once and notes what came of it; it says whether there was a connection to send it on.
-func (l *Ledger) writeOne(c *client, s *seat, name string, one write) (sent bool) {
-	l.way.RLock()
-	defer l.way.RUnlock()
-	if s.db != l.db {
+// writeOne performs one write and records the outcome. It returns false if it could not connect.
+func (w *Workload) writeOne(c *client, s *clientConn, name string, write writeFunc) (sent bool) {
+	w.dbMu.RLock()
+	defer w.dbMu.RUnlock()
+	if s.db != w.db {
 		discard(s.conn)
-		*s = seat{db: l.db}
+		*s = clientConn{db: w.db}
 	}
 	if s.conn == nil {
-		if s.conn = l.connect(s.db, name); s.conn == nil {
+		if s.conn = w.connect(s.db, name); s.conn == nil {
 			return false
 		}
 	}
-	ctx, cancel := context.WithTimeout(l.ctx, stuck)
+	ctx, cancel := context.WithTimeout(w.ctx, statementTimeout)
 	defer cancel()
-	ids, err := one(ctx, c, s.conn)
-	if l.ctx.Err() != nil {
-		c.note(entry{ids, time.Now(), cut})
+	ids, err := write(ctx, c, s.conn)
+	if w.ctx.Err() != nil {
+		c.record(entry{ids, time.Now(), interrupted})
 		return true
 	}
 	e := entry{ids: ids, at: time.Now()}
 	switch {
 	case err == nil:
 		c.last.Store(ids[0])
-	case honest(err.Error()):
+	case isUnknownOutcome(err.Error()):
 		e.outcome = unknown
 	case isRolledBack(err):
 		e.outcome = rolledBack
 	default:
 		e.outcome = failed
 	}
-	c.note(e)
+	c.record(e)
 	if err != nil {
-		l.tell(name, err)
+		w.recordError(name, err)
 		discard(s.conn)
 		s.conn = nil
 	}
 	return true
 }
 
-// oneRow is an INSERT that commits by itself.
-func (l *Ledger) oneRow(ctx context.Context, c *client, conn *sql.Conn) ([]uint64, error) {
-	id := l.row(c.group)
+// insertOne inserts one row in autocommit mode.
+func (w *Workload) insertOne(ctx context.Context, c *client, conn *sql.Conn) ([]uint64, error) {
+	id := w.nextID(c.group)
 	return []uint64{id}, insert(ctx, conn, id)
 }
 
@@ -243,24 +239,24 @@ func insert(ctx context.Context, on executor, id uint64) error {
 }
 
 // connect returns nil after a failure.
-func (l *Ledger) connect(db *sql.DB, name string) *sql.Conn {
-	ctx, cancel := context.WithTimeout(l.ctx, stuck)
+func (w *Workload) connect(db *sql.DB, name string) *sql.Conn {
+	ctx, cancel := context.WithTimeout(w.ctx, statementTimeout)
 	defer cancel()
 	conn, err := db.Conn(ctx)
 	if err == nil {
 		return conn
 	}
-	if l.ctx.Err() == nil {
-		l.tell(name, fmt.Errorf("connect: %w", err))
+	if w.ctx.Err() == nil {
+		w.recordError(name, fmt.Errorf("connect: %w", err))
 	}
-	wait(l.ctx, reconnectPause)
+	wait(w.ctx, reconnectDelay)
 	return nil
 }
 
-// discard closes a connection and keeps it from the pool, which would hand it out again.
+// discard closes a connection instead of returning it to the pool.
 func discard(conn *sql.Conn) {
 	if conn != nil {
-		_ = conn.Raw(func(any) error { return errDiscard }) // the connection is done with
+		_ = conn.Raw(func(any) error { return errDiscard }) // marks the connection as bad
 		_ = conn.Close()
 	}
 }
@@ -274,49 +270,48 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// read looks for the row that a client was acknowledged last: whoever reads after that must find it. Without a way of its own
-// it goes that of the clients.
-func (l *Ledger) read(own *sql.DB, name string, strict bool) {
-	tick := time.NewTicker(readBeat)
+// readLoop looks up each writer's most recently acknowledged row, which must be visible. If db is nil, it uses the writers' pool.
+func (w *Workload) readLoop(db *sql.DB, name string, strict bool) {
+	tick := time.NewTicker(readInterval)
 	defer tick.Stop()
-	for i := 0; l.ctx.Err() == nil; i++ {
-		if id := l.clients[i%Connections].last.Load(); id != 0 {
-			if err := l.readOne(own, id, name); err != nil && strict && l.ctx.Err() == nil {
-				l.tell(name, err)
+	for i := 0; w.ctx.Err() == nil; i++ {
+		if id := w.clients[i%Connections].last.Load(); id != 0 {
+			if err := w.readOne(db, id, name); err != nil && strict && w.ctx.Err() == nil {
+				w.recordError(name, err)
 			}
 		}
 		select {
 		case <-tick.C:
-		case <-l.ctx.Done():
+		case <-w.ctx.Done():
 		}
 	}
 }
 
-func (l *Ledger) readOne(own *sql.DB, id uint64, name string) error {
-	if own != nil {
-		return l.find(own, id, name)
+func (w *Workload) readOne(db *sql.DB, id uint64, name string) error {
+	if db != nil {
+		return w.find(db, id, name)
 	}
-	l.way.RLock()
-	defer l.way.RUnlock()
-	return l.find(l.db, id, name)
+	w.dbMu.RLock()
+	defer w.dbMu.RUnlock()
+	return w.find(w.db, id, name)
 }
 
-func (l *Ledger) find(db *sql.DB, id uint64, name string) error {
-	ctx, cancel := context.WithTimeout(l.ctx, stuck)
+func (w *Workload) find(db *sql.DB, id uint64, name string) error {
+	ctx, cancel := context.WithTimeout(w.ctx, statementTimeout)
 	defer cancel()
 	began := time.Now()
 	var got uint64
 	err := db.QueryRowContext(ctx, "SELECT id FROM "+Table+" WHERE id = ?", id).Scan(&got)
 	if errors.Is(err, sql.ErrNoRows) {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.stale = append(l.stale, told{at: began, client: name, text: fmt.Sprintf("row %d, acknowledged before, is not found", id)})
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.stale = append(w.stale, clientError{at: began, client: name, text: fmt.Sprintf("acknowledged row %d was not found", id)})
 		return nil
 	}
 	return err
 }
 
-func (c *client) note(e entry) {
+func (c *client) record(e entry) {
 	if e.outcome == acknowledged {
 		c.rows.Add(1)
 	}
@@ -325,35 +320,35 @@ func (c *client) note(e entry) {
 	c.entries = append(c.entries, e)
 }
 
-func (c *client) copied() []entry {
+func (c *client) history() []entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.entries[:len(c.entries):len(c.entries)]
 }
 
-func (l *Ledger) tell(who string, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.errors = append(l.errors, told{time.Now(), who, strings.ReplaceAll(err.Error(), "\n", " "), honest(err.Error()) || isRolledBack(err)})
+func (w *Workload) recordError(name string, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.errors = append(w.errors, clientError{time.Now(), name, strings.ReplaceAll(err.Error(), "\n", " "), isUnknownOutcome(err.Error()) || isRolledBack(err)})
 }
 
-// honest says whether an error says that nobody knows whether the write took effect.
-func honest(text string) bool {
+// isUnknownOutcome reports whether an error message means that the write may or may not have taken effect.
+func isUnknownOutcome(text string) bool {
 	return strings.Contains(text, "PLR1202") || strings.Contains(text, "PLR1203")
 }
 
-// Progress waits until each group has n more rows acknowledged than now, at most limit.
-func (l *Ledger) Progress(n int, limit time.Duration) error {
-	want := l.count()
+// WaitProgress waits up to limit for n more acknowledged rows in each group.
+func (w *Workload) WaitProgress(n int, limit time.Duration) error {
+	want := w.ackedByGroup()
 	for g := range want {
 		want[g] += n
 	}
 	deadline := time.Now().Add(limit)
-	tick := time.NewTicker(beat)
+	tick := time.NewTicker(writeInterval)
 	defer tick.Stop()
 	for {
 		behind := ""
-		for g, have := range l.count() {
+		for g, have := range w.ackedByGroup() {
 			if have < want[g] {
 				behind = fmt.Sprintf("group %d has %d rows acknowledged, want %d", g, have, want[g])
 			}
@@ -362,20 +357,20 @@ func (l *Ledger) Progress(n int, limit time.Duration) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s after %v; errors so far: %v", behind, limit, l.Since(time.Time{}).Errors)
+			return fmt.Errorf("%s after %v; errors so far: %v", behind, limit, w.StatsSince(time.Time{}).Errors)
 		}
 		<-tick.C
 	}
 }
 
-// count is how many rows of each group were acknowledged.
-func (l *Ledger) count() map[int]int {
+// ackedByGroup returns the number of acknowledged rows in each group.
+func (w *Workload) ackedByGroup() map[int]int {
 	out := map[int]int{}
-	for _, c := range l.clients {
+	for _, c := range w.clients {
 		out[c.group] += int(c.rows.Load())
 	}
 	return out
 }
 
 // errDiscard makes database/sql close a connection instead of keeping it.
-var errDiscard = fmt.Errorf("done with: %w", driver.ErrBadConn)
+var errDiscard = fmt.Errorf("connection discarded: %w", driver.ErrBadConn)

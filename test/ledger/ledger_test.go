@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-const patience = 30 * time.Second
+const waitTimeout = 30 * time.Second
 
 func open(t *testing.T, s *servers.Server) *sql.DB {
 	t.Helper()
@@ -42,61 +42,61 @@ func open(t *testing.T, s *servers.Server) *sql.DB {
 	return nil
 }
 
-// TestFinds proves that a ledger finds what may go wrong: a server loses a row, and denies one that it has written, behind its back.
-func TestFinds(t *testing.T) {
+// TestDetectsAnomalies checks that the workload detects injected anomalies, including a lost row and a row whose write was reported as failed.
+func TestDetectsAnomalies(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		db := open(t, s)
-		l := Start(t, db, 2)
-		l.Transact()
-		if err := l.Progress(20, patience); err != nil {
+		w := Start(t, db, 2)
+		w.AddTransactions()
+		if err := w.WaitProgress(20, waitTimeout); err != nil {
 			t.Fatal(err)
 		}
-		v, err := l.Judge(t.Context(), db)
-		if err != nil || len(v.Lost)+len(v.Denied) > 0 || v.Checked < 40 {
-			t.Fatalf("of a server that does well it is said: %+v, %v", v, err)
+		v, err := w.Check(t.Context(), db)
+		if err != nil || len(v.Lost)+len(v.Unexpected) > 0 || v.Checked < 40 {
+			t.Fatalf("check result for a healthy server: %+v, %v", v, err)
 		}
-		if p := l.Since(time.Time{}); len(p.Errors)+len(p.Stale)+p.Unknown > 0 || p.Acknowledged < 40 {
-			t.Fatalf("of a server that does well it is said: %+v", p)
+		if p := w.StatsSince(time.Time{}); len(p.Errors)+len(p.Stale)+p.Unknown > 0 || p.Acknowledged < 40 {
+			t.Fatalf("stats for a healthy server: %+v", p)
 		}
 
-		held(t, db, l)
-		db = moved(t, s, db, l)
-		killed(t, s.Family, db, l)
-		robbed(t, db, l)
+		checkGapDetected(t, db, w)
+		db = checkSwitchDB(t, s, db, w)
+		checkErrorsRecorded(t, s.Flavor, db, w)
+		checkStaleReadDetected(t, db, w)
 
-		until(t, l, func(Page) bool { return len(l.transacting[0].copied()) > 2 })
-		l.Stop()
-		lost, denied := &l.clients[1].entries[3], &l.clients[2].entries[4]
+		waitForStats(t, w, func(Stats) bool { return len(w.txnClients[0].history()) > 2 })
+		w.Stop()
+		lost, unexpected := &w.clients[1].entries[3], &w.clients[2].entries[4]
 		if _, err := db.Exec("DELETE FROM "+Table+" WHERE id = ?", lost.ids[0]); err != nil {
 			t.Fatal(err)
 		}
-		denied.outcome = failed
-		v, err = l.Judge(t.Context(), db)
-		// Connections were killed: what they had under way may well be there too.
-		if err != nil || !slices.Equal(v.Lost, lost.ids) || !slices.Contains(v.Denied, denied.ids[0]) {
-			t.Errorf("the verdict is %+v, %v, want row %d lost and row %d denied", v, err, lost.ids[0], denied.ids[0])
+		unexpected.outcome = failed
+		v, err = w.Check(t.Context(), db)
+		// Writes in flight on the killed connections may have committed too.
+		if err != nil || !slices.Equal(v.Lost, lost.ids) || !slices.Contains(v.Unexpected, unexpected.ids[0]) {
+			t.Errorf("check result is %+v, %v; want row %d lost and row %d unexpected", v, err, lost.ids[0], unexpected.ids[0])
 		}
 	})
 }
 
-// held keeps writes waiting for a while, which is a gap and no error.
-func held(t *testing.T, db *sql.DB, l *Ledger) {
+// checkGapDetected blocks writes briefly, which must appear as a gap and not as an error.
+func checkGapDetected(t *testing.T, db *sql.DB, w *Workload) {
 	t.Helper()
 	unlock := lock(t, db)
 	defer unlock()
 	began := time.Now()
 	const hold = 300 * time.Millisecond
-	until(t, l, func(Page) bool { return l.Since(began).Gap > hold }) // a write that was under way may have been told of since
+	waitForStats(t, w, func(Stats) bool { return w.StatsSince(began).Gap > hold }) // an in-flight write may have finished after began
 	unlock()
-	if err := l.Progress(5, patience); err != nil {
+	if err := w.WaitProgress(5, waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	if p := l.Since(began); p.Gap < hold || len(p.Errors) > 0 {
-		t.Errorf("of writes that waited %v it is said: %+v", hold, p)
+	if p := w.StatsSince(began); p.Gap < hold || len(p.Errors) > 0 {
+		t.Errorf("stats after blocking writes for %v: %+v", hold, p)
 	}
 }
 
-// lock lets everybody read the table and nobody write to it until unlock is called, once or again.
+// lock read-locks the table until unlock is called. unlock is idempotent.
 func lock(t *testing.T, db *sql.DB) (unlock func()) {
 	t.Helper()
 	conn, err := db.Conn(t.Context())
@@ -114,53 +114,52 @@ func lock(t *testing.T, db *sql.DB) (unlock func()) {
 	})
 }
 
-// robbed takes a row away that was acknowledged last, and gives it back when a reader has missed it. Its client cannot be
-// acknowledged another meanwhile.
-func robbed(t *testing.T, db *sql.DB, l *Ledger) {
+// checkStaleReadDetected deletes a writer's last acknowledged row and restores it once a reader has missed it. Writes are blocked meanwhile, so that it remains the last row.
+func checkStaleReadDetected(t *testing.T, db *sql.DB, w *Workload) {
 	t.Helper()
-	goOn := sync.OnceFunc(l.Hold())
-	defer goOn()
-	id := l.clients[0].last.Load()
+	resume := sync.OnceFunc(w.Pause())
+	defer resume()
+	id := w.clients[0].last.Load()
 	if _, err := db.Exec("DELETE FROM "+Table+" WHERE id = ?", id); err != nil {
 		t.Fatal(err)
 	}
 	unlock := lock(t, db)
 	defer unlock()
-	goOn()
-	until(t, l, func(p Page) bool { return len(p.Stale) > 0 })
+	resume()
+	waitForStats(t, w, func(p Stats) bool { return len(p.Stale) > 0 })
 	unlock()
 	if _, err := db.Exec("INSERT INTO "+Table+" (id, told) VALUES (?, 0)", id); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// moved sends all clients another way: none of them is told of it, and nobody is left on the first.
-func moved(t *testing.T, s *servers.Server, db *sql.DB, l *Ledger) *sql.DB {
+// checkSwitchDB moves all clients to another pool. They must see no errors and stop using the first pool.
+func checkSwitchDB(t *testing.T, s *servers.Server, db *sql.DB, w *Workload) *sql.DB {
 	t.Helper()
 	began, other := time.Now(), open(t, s)
-	l.Use(other)
-	goOn := l.Hold()
-	before, held := l.Since(began).Acknowledged, time.Now()
-	until(t, l, func(Page) bool { return time.Since(held) > 3*beat })
-	if n := l.Since(began).Acknowledged - before; n > 0 {
-		t.Errorf("%d rows were acknowledged while nothing may be under way", n)
+	w.SwitchDB(other)
+	resume := w.Pause()
+	before, pausedAt := w.StatsSince(began).Acknowledged, time.Now()
+	waitForStats(t, w, func(Stats) bool { return time.Since(pausedAt) > 3*writeInterval })
+	if n := w.StatsSince(began).Acknowledged - before; n > 0 {
+		t.Errorf("%d rows were acknowledged while the workload was paused", n)
 	}
-	goOn()
-	if err := l.Progress(5, patience); err != nil {
+	resume()
+	if err := w.WaitProgress(5, waitTimeout); err != nil {
 		t.Fatal(err)
 	}
-	until(t, l, func(Page) bool { return db.Stats().InUse == 0 })
-	if p := l.Since(began); len(p.Errors)+len(p.Stale)+p.Unknown > 0 {
-		t.Errorf("of clients that were sent another way it is said: %+v", p)
+	waitForStats(t, w, func(Stats) bool { return db.Stats().InUse == 0 })
+	if p := w.StatsSince(began); len(p.Errors)+len(p.Stale)+p.Unknown > 0 {
+		t.Errorf("stats after switching pools: %+v", p)
 	}
 	return other
 }
 
-// killed ends the connections of all clients, whose errors say nothing of an unknown outcome.
-func killed(t *testing.T, family string, db *sql.DB, l *Ledger) {
+// checkErrorsRecorded kills all client connections. The resulting errors must not count as unknown outcomes.
+func checkErrorsRecorded(t *testing.T, flavor string, db *sql.DB, w *Workload) {
 	t.Helper()
 	began := time.Now()
-	own, err := db.Conn(t.Context()) // one that is not killed itself
+	own, err := db.Conn(t.Context()) // this connection is not killed
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,34 +185,33 @@ func killed(t *testing.T, family string, db *sql.DB, l *Ledger) {
 			t.Fatal(err)
 		}
 	}
-	if p := until(t, l, func(Page) bool { return len(l.Since(began).Errors) > 0 }); p.Unknown > 0 {
-		t.Errorf("%s: errors that say nothing of it count as of unknown outcome: %+v", family, p)
+	if p := waitForStats(t, w, func(Stats) bool { return len(w.StatsSince(began).Errors) > 0 }); p.Unknown > 0 {
+		t.Errorf("%s: plain connection errors were counted as unknown outcomes: %+v", flavor, p)
 	}
-	if err := l.Progress(5, patience); err != nil {
+	if err := w.WaitProgress(5, waitTimeout); err != nil {
 		t.Error(err)
 	}
 }
 
-// until waits for what a ledger says.
-func until(t *testing.T, l *Ledger, cond func(Page) bool) Page {
+// waitForStats polls until the workload's statistics satisfy cond.
+func waitForStats(t *testing.T, w *Workload, cond func(Stats) bool) Stats {
 	t.Helper()
-	deadline := time.Now().Add(patience)
-	tick := time.NewTicker(beat)
+	deadline := time.Now().Add(waitTimeout)
+	tick := time.NewTicker(writeInterval)
 	defer tick.Stop()
 	for {
-		p := l.Since(time.Time{})
+		p := w.StatsSince(time.Time{})
 		if cond(p) {
 			return p
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the ledger says %+v after %v", p, patience)
+			t.Fatalf("stats are %+v after %v", p, waitTimeout)
 		}
 		<-tick.C
 	}
 }
 
-// TestGap is about times without an acknowledgement.
-func TestGap(t *testing.T) {
+func TestLongestGap(t *testing.T) {
 	zero := time.Unix(1000, 0)
 	at := func(ms ...int) (out []time.Time) {
 		for _, m := range ms {
@@ -229,41 +227,41 @@ func TestGap(t *testing.T) {
 	}{
 		{"none at all", nil, 70, 70},
 		{"before and after", at(-50, 30, 40), 45, 30},
-		{"still", at(5, 10), 100, 90},
+		{"ongoing gap", at(5, 10), 100, 90},
 		{"unsorted", at(60, 20, 40, 80), 90, 20},
-		{"later than the time", at(10, 200), 30, 20},
+		{"ack after the period", at(10, 200), 30, 20},
 	} {
-		if got := gap(c.acks, zero, zero.Add(time.Duration(c.until)*time.Millisecond)); got != c.want*time.Millisecond {
+		if got := longestGap(c.acks, zero, zero.Add(time.Duration(c.until)*time.Millisecond)); got != c.want*time.Millisecond {
 			t.Errorf("%s: %v, want %v ms", c.name, got, int(c.want))
 		}
 	}
 }
 
-// TestTransactions is about what must be there of a transaction.
-func TestTransactions(t *testing.T) {
+// TestCheckTransactionAtomicity checks which rows of a transaction may exist for each outcome.
+func TestCheckTransactionAtomicity(t *testing.T) {
 	for _, c := range []struct {
-		told  outcome
-		there []uint64
-		want  string
+		result outcome
+		stored []uint64
+		want   string
 	}{
-		{acknowledged, []uint64{1, 2, 3}, "{Lost:[] Denied:[] Torn:[] Checked:3}"},
-		{acknowledged, []uint64{1, 3}, "{Lost:[2] Denied:[] Torn:[] Checked:3}"},
-		{unknown, []uint64{1, 2, 3}, "{Lost:[] Denied:[] Torn:[] Checked:0}"},
-		{unknown, nil, "{Lost:[] Denied:[] Torn:[] Checked:0}"},
-		{unknown, []uint64{2}, "{Lost:[] Denied:[] Torn:[1] Checked:0}"},
-		{cut, []uint64{2, 3}, "{Lost:[] Denied:[] Torn:[1] Checked:0}"},
-		{rolledBack, nil, "{Lost:[] Denied:[] Torn:[] Checked:0}"},
-		{rolledBack, []uint64{2}, "{Lost:[] Denied:[2] Torn:[] Checked:0}"},
-		{failed, []uint64{1, 2, 3}, "{Lost:[] Denied:[1 2 3] Torn:[] Checked:0}"},
+		{acknowledged, []uint64{1, 2, 3}, "{Lost:[] Unexpected:[] Torn:[] Checked:3}"},
+		{acknowledged, []uint64{1, 3}, "{Lost:[2] Unexpected:[] Torn:[] Checked:3}"},
+		{unknown, []uint64{1, 2, 3}, "{Lost:[] Unexpected:[] Torn:[] Checked:0}"},
+		{unknown, nil, "{Lost:[] Unexpected:[] Torn:[] Checked:0}"},
+		{unknown, []uint64{2}, "{Lost:[] Unexpected:[] Torn:[1] Checked:0}"},
+		{interrupted, []uint64{2, 3}, "{Lost:[] Unexpected:[] Torn:[1] Checked:0}"},
+		{rolledBack, nil, "{Lost:[] Unexpected:[] Torn:[] Checked:0}"},
+		{rolledBack, []uint64{2}, "{Lost:[] Unexpected:[2] Torn:[] Checked:0}"},
+		{failed, []uint64{1, 2, 3}, "{Lost:[] Unexpected:[1 2 3] Torn:[] Checked:0}"},
 	} {
-		there := map[uint64]bool{}
-		for _, id := range c.there {
-			there[id] = true
+		stored := map[uint64]bool{}
+		for _, id := range c.stored {
+			stored[id] = true
 		}
-		var v Verdict
-		v.enter(entry{ids: []uint64{1, 2, 3}, outcome: c.told}, there)
+		var v CheckResult
+		v.add(entry{ids: []uint64{1, 2, 3}, outcome: c.result}, stored)
 		if got := fmt.Sprintf("%+v", v); got != c.want {
-			t.Errorf("told %d, there %v: %s, want %s", c.told, c.there, got, c.want)
+			t.Errorf("outcome %d, stored rows %v: %s, want %s", c.result, c.stored, got, c.want)
 		}
 	}
 }

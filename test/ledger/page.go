@@ -9,38 +9,38 @@ import (
 	"time"
 )
 
-// Page is what the books say of a time.
-type Page struct {
-	// Gap is the longest time in which no write of one group was acknowledged, of the group that fared worst.
+// Stats summarizes the workload's history over a period.
+type Stats struct {
+	// Gap is the longest time without an acknowledged write in any one group.
 	Gap time.Duration
-	// Gaps are the same of each group.
+	// Gaps holds the longest such time for each group.
 	Gaps map[int]time.Duration
-	// Acknowledged rows.
+	// Acknowledged is the number of acknowledged rows.
 	Acknowledged int
-	// RolledBack is how many transactions were told to be so, to be run again.
+	// RolledBack is the number of transactions reported as rolled back and safe to retry.
 	RolledBack int
-	// Unknown is how many writes were told to be of unknown outcome, MostUnknown the most that one connection was told.
-	Unknown, MostUnknown int
-	// Doubts are those answers by their text, as Errors are.
-	Doubts []string
-	// Errors are all others, of writers and readers, by their text: how many clients were told, and how often.
+	// Unknown is the number of writes with unknown outcome. MaxUnknown is the highest number on one connection.
+	Unknown, MaxUnknown int
+	// UnknownErrors summarizes the errors for unknown outcomes, in the format of Errors.
+	UnknownErrors []string
+	// Errors summarizes all other errors of writers and readers. It has one line per message, with the number of occurrences and clients.
 	Errors []string
-	// Stale are reads that did not find what was acknowledged before they began, likewise.
+	// Stale summarizes the reads that missed a row acknowledged before they began.
 	Stale []string
 }
 
-// Since is what happened from a moment on until now. A write belongs to the moment at which its client was told.
-func (l *Ledger) Since(from time.Time) Page {
-	if from.Before(l.began) {
-		from = l.began
+// StatsSince summarizes the history from the given time until now. A write is dated by when its client received the result.
+func (w *Workload) StatsSince(from time.Time) Stats {
+	if from.Before(w.began) {
+		from = w.began
 	}
-	p := Page{Gaps: map[int]time.Duration{}}
+	p := Stats{Gaps: map[int]time.Duration{}}
 	acks := map[int][]time.Time{}
-	for _, c := range l.all() {
+	for _, c := range w.writers() {
 		n := 0
-		for _, e := range c.copied() {
-			if e.outcome == acknowledged && !c.transacts {
-				acks[c.group] = append(acks[c.group], e.at) // earlier ones too: the gap may have begun with them
+		for _, e := range c.history() {
+			if e.outcome == acknowledged && !c.transactional {
+				acks[c.group] = append(acks[c.group], e.at) // include earlier ones; the gap may start there
 			}
 			if e.at.Before(from) {
 				continue
@@ -55,24 +55,24 @@ func (l *Ledger) Since(from time.Time) Page {
 			}
 		}
 		p.Unknown += n
-		p.MostUnknown = max(p.MostUnknown, n)
+		p.MaxUnknown = max(p.MaxUnknown, n)
 	}
-	for _, c := range l.clients { // a group without any acknowledgement has the longest gap of all
+	for _, c := range w.clients { // also covers groups with no acknowledged write
 		if _, done := p.Gaps[c.group]; !done {
-			p.Gaps[c.group] = gap(acks[c.group], from, time.Now())
+			p.Gaps[c.group] = longestGap(acks[c.group], from, time.Now())
 		}
 		p.Gap = max(p.Gap, p.Gaps[c.group])
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p.Stale = summary(l.stale, from, func(told) bool { return true })
-	p.Errors = summary(l.errors, from, func(e told) bool { return !e.counted })
-	p.Doubts = summary(l.errors, from, func(e told) bool { return honest(e.text) })
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	p.Stale = summarize(w.stale, from, func(clientError) bool { return true })
+	p.Errors = summarize(w.errors, from, func(e clientError) bool { return !e.expected })
+	p.UnknownErrors = summarize(w.errors, from, func(e clientError) bool { return isUnknownOutcome(e.text) })
 	return p
 }
 
-// gap is the longest time without an acknowledgement between from and until.
-func gap(acks []time.Time, from, until time.Time) time.Duration {
+// longestGap returns the longest time without an acknowledged write between from and until.
+func longestGap(acks []time.Time, from, until time.Time) time.Duration {
 	slices.SortFunc(acks, time.Time.Compare)
 	var longest time.Duration
 	last := from
@@ -86,26 +86,26 @@ func gap(acks []time.Time, from, until time.Time) time.Duration {
 	return longest
 }
 
-// summary counts what clients were told since a moment, most frequent first.
-func summary(errs []told, from time.Time, of func(told) bool) []string {
+// summarize groups the selected errors since from by message, most frequent first.
+func summarize(errs []clientError, from time.Time, include func(clientError) bool) []string {
 	type count struct {
-		kind  string
-		n     int
-		who   map[string]bool
-		first time.Time
+		kind    string
+		n       int
+		clients map[string]bool
+		first   time.Time
 	}
 	byKind := map[string]*count{}
 	for _, e := range errs {
-		if e.at.Before(from) || !of(e) {
+		if e.at.Before(from) || !include(e) {
 			continue
 		}
 		c := byKind[e.text]
 		if c == nil {
-			c = &count{kind: e.text, who: map[string]bool{}, first: e.at}
+			c = &count{kind: e.text, clients: map[string]bool{}, first: e.at}
 			byKind[e.text] = c
 		}
 		c.n++
-		c.who[e.client] = true
+		c.clients[e.client] = true
 	}
 	list := make([]*count, 0, len(byKind))
 	for _, c := range byKind {
@@ -114,68 +114,68 @@ func summary(errs []told, from time.Time, of func(told) bool) []string {
 	slices.SortFunc(list, func(a, b *count) int { return cmp.Or(b.n-a.n, cmp.Compare(a.kind, b.kind)) })
 	var out []string
 	for _, c := range list {
-		out = append(out, fmt.Sprintf("%d times to %d clients, first at %s: %s", c.n, len(c.who), c.first.Format("15:04:05.000"), c.kind))
+		out = append(out, fmt.Sprintf("%d times to %d clients, first at %s: %s", c.n, len(c.clients), c.first.Format("15:04:05.000"), c.kind))
 	}
 	return out
 }
 
-// Verdict is what a comparison of the books with the rows has shown.
-type Verdict struct {
-	// Lost were acknowledged and are not there. Denied were said to have failed and are there.
-	Lost, Denied []uint64
-	// Torn are the first rows of transactions of unknown outcome that are there in part.
+// CheckResult is the result of comparing the history with the stored rows.
+type CheckResult struct {
+	// Lost rows were acknowledged but are missing. Unexpected rows exist although their write was reported as failed.
+	Lost, Unexpected []uint64
+	// Torn holds the first row ID of each partially committed transaction with unknown outcome.
 	Torn []uint64
-	// Checked is how many acknowledged rows were looked for.
+	// Checked is the number of acknowledged rows checked.
 	Checked int
 }
 
-// Judge compares the books with the rows that db shows. What was told before the rows are read counts.
-func (l *Ledger) Judge(ctx context.Context, db *sql.DB) (Verdict, error) {
-	var books []entry
-	for _, c := range l.all() {
-		books = append(books, c.copied()...)
+// Check compares the history with the rows in db. It covers the writes that finished before the rows are read.
+func (w *Workload) Check(ctx context.Context, db *sql.DB) (CheckResult, error) {
+	var entries []entry
+	for _, c := range w.writers() {
+		entries = append(entries, c.history()...)
 	}
-	there := map[uint64]bool{}
+	stored := map[uint64]bool{}
 	rows, err := db.QueryContext(ctx, "SELECT id FROM "+Table)
 	if err != nil {
-		return Verdict{}, fmt.Errorf("read all rows: %w", err)
+		return CheckResult{}, fmt.Errorf("read all rows: %w", err)
 	}
 	defer rows.Close()
 	for rows.Next() {
 		var id uint64
 		if err := rows.Scan(&id); err != nil {
-			return Verdict{}, fmt.Errorf("read all rows: %w", err)
+			return CheckResult{}, fmt.Errorf("read all rows: %w", err)
 		}
-		there[id] = true
+		stored[id] = true
 	}
 	if err := rows.Err(); err != nil {
-		return Verdict{}, fmt.Errorf("read all rows: %w", err)
+		return CheckResult{}, fmt.Errorf("read all rows: %w", err)
 	}
-	var v Verdict
-	for _, e := range books {
-		v.enter(e, there)
+	var v CheckResult
+	for _, e := range entries {
+		v.add(e, stored)
 	}
 	return v, nil
 }
 
-// enter adds a write to the verdict.
-func (v *Verdict) enter(e entry, there map[uint64]bool) {
-	var have, lack []uint64
+// add checks one write against the stored rows.
+func (v *CheckResult) add(e entry, stored map[uint64]bool) {
+	var present, missing []uint64
 	for _, id := range e.ids {
-		if there[id] {
-			have = append(have, id)
+		if stored[id] {
+			present = append(present, id)
 		} else {
-			lack = append(lack, id)
+			missing = append(missing, id)
 		}
 	}
 	switch e.outcome {
 	case acknowledged:
 		v.Checked += len(e.ids)
-		v.Lost = append(v.Lost, lack...)
+		v.Lost = append(v.Lost, missing...)
 	case failed, rolledBack:
-		v.Denied = append(v.Denied, have...)
+		v.Unexpected = append(v.Unexpected, present...)
 	default:
-		if len(have) > 0 && len(lack) > 0 {
+		if len(present) > 0 && len(missing) > 0 {
 			v.Torn = append(v.Torn, e.ids[0])
 		}
 	}

@@ -10,51 +10,49 @@ import (
 )
 
 const (
-	// transactors are the clients that write transactions, of transactionRows rows each, every transactionBeat; or every spreadBeat where the
-	// rows are spread over several groups: such a transaction costs the servers ten commits, and is not to be most of the load.
-	transactors     = 2
-	transactionRows = 3
-	transactionBeat = 100 * time.Millisecond
-	spreadBeat      = time.Second
-	// inTransaction is put in front of the errors of its rows.
-	inTransaction = "in a transaction: "
+	// numTxnClients clients each write a transaction of transactionRows rows every txnInterval. With several groups they use crossShardTxnInterval, because such a transaction costs the servers ten commits and should not dominate the load.
+	numTxnClients         = 2
+	transactionRows       = 3
+	txnInterval           = 100 * time.Millisecond
+	crossShardTxnInterval = time.Second
+	// txnErrorPrefix marks errors of statements inside a transaction.
+	txnErrorPrefix = "in a transaction: "
 )
 
-// Transact adds clients that write transactions of several rows, each of another group where there is more than one. Before its COMMIT
-// a transaction may be told that it was rolled back and may be run again; of a COMMIT all rows must be there, or none.
-func (l *Ledger) Transact() {
-	every := transactionBeat
-	if l.groups > 1 {
-		every = spreadBeat
+// AddTransactions adds clients that write multi-row transactions, spread over the groups. Before COMMIT, a transaction may be rolled back with a retryable error. After COMMIT, all of its rows or none must exist.
+func (w *Workload) AddTransactions() {
+	interval := txnInterval
+	if w.groups > 1 {
+		interval = crossShardTxnInterval
 	}
-	for i := range transactors {
-		c := &client{group: i % l.groups, transacts: true}
-		l.mu.Lock()
-		l.transacting = append(l.transacting, c)
-		l.mu.Unlock()
-		l.done.Go(func() { l.write(c, fmt.Sprintf("transactor %d", i), every, l.transaction) })
+	for i := range numTxnClients {
+		c := &client{group: i % w.groups, transactional: true}
+		w.mu.Lock()
+		w.txnClients = append(w.txnClients, c)
+		w.mu.Unlock()
+		w.done.Go(func() { w.writeLoop(c, fmt.Sprintf("transaction client %d", i), interval, w.transaction) })
 	}
 }
 
-// all are the clients that write.
-func (l *Ledger) all() []*client {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return slices.Concat(l.clients[:], l.transacting)
+// writers returns all clients that write.
+func (w *Workload) writers() []*client {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Concat(w.clients[:], w.txnClients)
 }
 
 // transaction writes rows and commits them.
-func (l *Ledger) transaction(ctx context.Context, c *client, conn *sql.Conn) ([]uint64, error) {
+func (w *Workload) transaction(ctx context.Context, c *client, conn *sql.Conn) ([]uint64, error) {
 	ids := make([]uint64, transactionRows)
 	for k := range ids {
-		ids[k] = l.row((c.group + k) % l.groups)
+		ids[k] = w.nextID((c.group + k) % w.groups)
 	}
 	if _, err := conn.ExecContext(ctx, "BEGIN"); err != nil {
 		return ids, fmt.Errorf("BEGIN: %w", err)
 	}
 	for _, id := range ids {
 		if err := insert(ctx, conn, id); err != nil {
-			return ids, fmt.Errorf(inTransaction+"%w", err)
+			return ids, fmt.Errorf(txnErrorPrefix+"%w", err)
 		}
 	}
 	if _, err := conn.ExecContext(ctx, "COMMIT"); err != nil {
@@ -63,9 +61,8 @@ func (l *Ledger) transaction(ctx context.Context, c *client, conn *sql.Conn) ([]
 	return ids, nil
 }
 
-// isRolledBack says whether an error says that a transaction was rolled back, or has not begun on a server, and may be run again; or that a
-// gateway that shuts down has not run a statement.
+// isRolledBack reports whether err guarantees that a retry is safe. That is so if the transaction was rolled back or never began on a server, or if a gateway rejected the statement during shutdown.
 func isRolledBack(err error) bool {
 	text := err.Error()
-	return strings.Contains(text, "PLR1204") || strings.Contains(text, "PLR1208") || strings.Contains(text, "PLR1425") || strings.HasPrefix(text, inTransaction) && strings.Contains(text, "PLR1304")
+	return strings.Contains(text, "PLR1204") || strings.Contains(text, "PLR1208") || strings.Contains(text, "PLR1425") || strings.HasPrefix(text, txnErrorPrefix) && strings.Contains(text, "PLR1304")
 }

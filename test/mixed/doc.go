@@ -1,6 +1,4 @@
-// Package mixed lets programs of this tree and of the release before it work as one cluster, in every order in which it may be
-// upgraded and taken back: what is well is left alone, what breaks is mended as soon as a control node of this tree reigns, the
-// reign is handed over between old and new, and clients notice nothing.
+// Package upgrade tests clusters that mix binaries from this tree and from the previous release, in every supported upgrade and downgrade order. Healthy shards must be left alone, and failures must be repaired once a control node from this tree is the leader. Planned reparents between old and new tablets must work, and clients must see no errors.
 //
-// It asks neither release for more than an operator sees: the command line, SQL, and which processes run.
+// The tests use only what an operator can see: the command line, SQL and the process list.
 package mixed

@@ -15,165 +15,164 @@ import (
 
 func long() bool { return os.Getenv("PELORUS_LONG") != "" }
 
-// calmTime is how long a mix is watched once its last program runs. A repair begins when what it is for has lasted 3 s, some after 10 s.
-func calmTime() time.Duration {
+// observeDuration returns how long a mix is observed after its last restart. A repair starts once its finding has persisted for 3 s, or 10 s for some findings.
+func observeDuration() time.Duration {
 	if long() {
 		return 15 * time.Second
 	}
 	return 5 * time.Second
 }
 
-// stop is a mix on a way, and what dies there.
-type stop struct {
-	mix
-	dies death
+// upgradeStep is one version mix on an upgrade path, and the failure to inject there.
+type upgradeStep struct {
+	versionMix
+	kill killMode
 }
 
-// death is what a primary loses.
-type death int
+// killMode selects which of the primary's processes to kill.
+type killMode int
 
 const (
-	nothing death = iota
-	ofServer
-	ofServerAndAgent
+	killNone killMode = iota
+	killServer
+	killServerAndAgent
 )
 
-// recommended is an upgrade in the order that is recommended, agents, gateways, control, and a way back on which control nodes come last.
-func recommended() []stop {
+// recommendedOrder upgrades agents, then gateways, then control nodes. The downgrade that follows changes the control nodes last.
+func recommendedOrder() []upgradeStep {
 	const o, n = older, newer
-	return []stop{
-		{mix{[2]age{o, o}, o, [3]age{n, o, o}}, nothing},
-		{mix{[2]age{o, o}, o, [3]age{n, n, n}}, nothing},
-		{mix{[2]age{o, o}, n, [3]age{n, n, n}}, nothing},
-		{mix{[2]age{o, n}, n, [3]age{n, n, n}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, n, [3]age{n, n, n}}, nothing},
-		{mix{[2]age{n, n}, o, [3]age{n, n, n}}, nothing},
-		{mix{[2]age{n, n}, o, [3]age{n, o, o}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, o, [3]age{o, o, o}}, ofServerAndAgent},
-		{mix{[2]age{o, n}, n, [3]age{o, o, o}}, nothing},
-		{mix{[2]age{o, o}, o, [3]age{o, o, o}}, nothing},
+	return []upgradeStep{
+		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, n, n}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, n, n}}, killNone},
+		{versionMix{[2]binaryVersion{o, n}, n, [3]binaryVersion{n, n, n}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killNone},
+		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{n, n, n}}, killNone},
+		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{n, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{o, n}, n, [3]binaryVersion{o, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{o, o, o}}, killNone},
 	}
 }
 
-// reverse is an upgrade in the other order, and a way back on which control nodes come first.
-func reverse() []stop {
+// reverseOrder upgrades in the opposite order. The downgrade that follows changes the control nodes first.
+func reverseOrder() []upgradeStep {
 	const o, n = older, newer
-	return []stop{
-		{mix{[2]age{n, o}, o, [3]age{o, o, o}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, o, [3]age{o, o, o}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, n, [3]age{o, o, o}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, n, [3]age{n, o, o}}, ofServerAndAgent},
-		{mix{[2]age{n, n}, n, [3]age{n, n, n}}, ofServer},
-		{mix{[2]age{o, o}, n, [3]age{n, n, n}}, nothing},
-		{mix{[2]age{o, o}, n, [3]age{n, o, o}}, nothing},
-		{mix{[2]age{o, o}, n, [3]age{o, o, o}}, nothing},
-		{mix{[2]age{o, o}, o, [3]age{o, o, o}}, nothing},
+	return []upgradeStep{
+		{versionMix{[2]binaryVersion{n, o}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, o, [3]binaryVersion{o, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, o, o}}, killServerAndAgent},
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killServer},
+		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, n, n}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{o, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{o, o, o}}, killNone},
 	}
 }
 
-// pairs are those of parts that meet in a mix, with their ages. The first and the last tablet reign while it lasts, since each stop hands over.
-func (m mix) pairs() []string {
+// pairs returns the pairs of components that interact in a mix, with their versions. Both the first and the last tablet count as primary, because each step includes a planned reparent.
+func (m versionMix) pairs() []string {
 	var out []string
-	meet := func(one string, a age, other string, b age) {
+	add := func(one string, a binaryVersion, other string, b binaryVersion) {
 		out = append(out, fmt.Sprintf("%v %s, %v %s", a, one, b, other))
 	}
-	meet("control", min(m.controls[0], m.controls[1]), "control beside it", max(m.controls[0], m.controls[1]))
+	add("control", min(m.controls[0], m.controls[1]), "peer control", max(m.controls[0], m.controls[1]))
 	for _, c := range m.controls {
-		meet("control", c, "gateway", m.gateways)
+		add("control", c, "gateway", m.gateways)
 	}
-	for _, reigning := range []int{0, len(m.agents) - 1} {
-		primary := m.agents[reigning]
-		meet("gateway", m.gateways, "primary's agent", primary)
+	for _, primaryIndex := range []int{0, len(m.agents) - 1} {
+		primary := m.agents[primaryIndex]
+		add("gateway", m.gateways, "primary's agent", primary)
 		for i, replica := range m.agents {
 			for _, c := range m.controls {
-				meet("control", c, "primary's agent", primary)
-				if i != reigning {
-					meet("control", c, "replica's agent", replica)
+				add("control", c, "primary's agent", primary)
+				if i != primaryIndex {
+					add("control", c, "replica's agent", replica)
 				}
 			}
-			if i != reigning {
-				meet("gateway", m.gateways, "replica's agent", replica)
-				meet("primary's agent", primary, "replica's agent", replica)
+			if i != primaryIndex {
+				add("gateway", m.gateways, "replica's agent", replica)
+				add("primary's agent", primary, "replica's agent", replica)
 			}
 		}
 	}
 	return out
 }
 
-// TestPairs: the upgrade that every run of the tests makes brings together every two parts in all ages; so does what dies.
-func TestPairs(t *testing.T) {
-	want := []string{"old control, old control beside it", "old control, new control beside it", "new control, new control beside it"}
+// TestUpgradeCoversAllVersionPairs checks that the default upgrade path covers every pair of components in every combination of versions. The failover steps must cover all pairs without an old control node.
+func TestUpgradeCoversAllVersionPairs(t *testing.T) {
+	want := []string{"old control, old peer control", "old control, new peer control", "new control, new peer control"}
 	for _, p := range [][2]string{{"control", "gateway"}, {"control", "primary's agent"}, {"control", "replica's agent"},
 		{"gateway", "primary's agent"}, {"gateway", "replica's agent"}, {"primary's agent", "replica's agent"}} {
-		for _, a := range []age{older, newer} {
-			for _, b := range []age{older, newer} {
+		for _, a := range []binaryVersion{older, newer} {
+			for _, b := range []binaryVersion{older, newer} {
 				want = append(want, fmt.Sprintf("%v %s, %v %s", a, p[0], b, p[1]))
 			}
 		}
 	}
-	met, lost := map[string]bool{}, map[string]bool{}
-	for _, s := range recommended() {
+	covered, coveredByFailover := map[string]bool{}, map[string]bool{}
+	for _, s := range recommendedOrder() {
 		for _, p := range s.pairs() {
-			met[p] = true
+			covered[p] = true
 		}
 	}
-	for _, s := range append(recommended(), reverse()...) {
-		if s.dies != nothing && s.controls == [2]age{newer, newer} {
+	for _, s := range append(recommendedOrder(), reverseOrder()...) {
+		if s.kill != killNone && s.controls == [2]binaryVersion{newer, newer} {
 			for _, p := range s.pairs() {
-				lost[p] = true
+				coveredByFailover[p] = true
 			}
 		}
 	}
 	for _, p := range want {
-		if !met[p] {
-			t.Errorf("the upgrade never brings together: %s", p)
+		if !covered[p] {
+			t.Errorf("the upgrade path does not cover: %s", p)
 		}
-		if !lost[p] && !strings.HasPrefix(p, "old control") {
-			t.Errorf("no primary is lost where there are only new control nodes, with: %s", p)
+		if !coveredByFailover[p] && !strings.HasPrefix(p, "old control") {
+			t.Errorf("no failover with only new control nodes covers: %s", p)
 		}
 	}
-	if len(met) != len(want) {
-		t.Errorf("%d pairs are met, %d are wanted", len(met), len(want))
+	if len(covered) != len(want) {
+		t.Errorf("%d pairs are covered, want %d", len(covered), len(want))
 	}
 }
 
-// TestUpgrade leads clusters of the release before through an upgrade and back, in both orders, and stays for a while with each mix on the way:
-// nobody touches what is well, the reign is handed over, and what dies is replaced where a control node of this tree reigns.
+// TestUpgrade upgrades and downgrades clusters of the previous release in both orders. At each version mix, a healthy shard must be left alone and a planned reparent must work. A dead primary must be replaced if a new control node is the leader.
 func TestUpgrade(t *testing.T) {
-	programs := [2]string{older: release.Previous(t).Binary(t), newer: cluster.Binary(t)}
-	var all sync.WaitGroup
-	// Clusters mostly wait: they run beside each other however few processors there are, which t.Parallel would not let them.
-	lead := func(name, family string, replicas int, way []stop) {
-		all.Go(func() {
+	binaries := [2]string{older: release.Previous(t).Binary(t), newer: cluster.Binary(t)}
+	var wg sync.WaitGroup
+	// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit them to the number of CPUs.
+	runPath := func(name, flavor string, replicas int, steps []upgradeStep) {
+		wg.Go(func() {
 			t.Run(name, func(t *testing.T) {
-				b := newBed(t, programs, family, replicas)
-				for _, s := range way {
-					b.become(s.mix)
-					b.handOver()
+				fx := newFixture(t, binaries, flavor, replicas)
+				for _, s := range steps {
+					fx.applyMix(s.versionMix)
+					fx.switchPrimary()
 					if long() {
-						b.handOver()
+						fx.switchPrimary()
 					}
-					if s.dies != nothing {
-						b.lose(s.dies)
+					if s.kill != killNone {
+						fx.killPrimary(s.kill)
 					}
 				}
-				b.judge()
+				fx.checkHistory()
 			})
 		})
 	}
-	for _, family := range servers.Families() {
-		way := recommended()
+	for _, flavor := range servers.Flavors() {
+		steps := recommendedOrder()
 		if long() {
-			way = append(way, reverse()...)
+			steps = append(steps, reverseOrder()...)
 		}
-		lead(family, family, 2, way)
+		runPath(flavor, flavor, 2, steps)
 	}
-	if !long() { // a small cluster on which nobody dies; its commits wait for no acknowledgement, which those of the others do
-		way := reverse()
-		for i := range way {
-			way[i].dies = nothing
+	if !long() { // a small cluster without failures and, unlike the others, without semi-sync
+		steps := reverseOrder()
+		for i := range steps {
+			steps[i].kill = killNone
 		}
-		lead("reverse", servers.MariaDB, 1, way)
+		runPath("reverse", servers.MariaDB, 1, steps)
 	}
-	all.Wait()
+	wg.Wait()
 }

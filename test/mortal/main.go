@@ -1,8 +1,6 @@
-// Command mortal is a control node that dies at a point of a workflow, as by kill -9: it takes the arguments of `pelorus control` and
-// --order=FILE. When it comes to the point that the file names, it removes the file and ends, or kills whom that names; of several nodes that share the file only
-// the first dies. Without the file it is a control node like any other.
+// Command control is a test-only control node that crashes with SIGKILL at a chosen point of a workflow. It takes the arguments of `pelorus control` and --order=FILE, where FILE holds a failpoint.Trigger.
 //
-// It decides nothing else, and is for tests only.
+// On reaching that point, the node removes the file and kills itself or the process named in the trigger. If several nodes share the file, only the first one fires. Without the file it behaves as a normal control node.
 package main
 
 import (
@@ -21,7 +19,7 @@ import (
 
 func main() {
 	if err := serve(os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "mortal:", err)
+		fmt.Fprintln(os.Stderr, "failpoint control:", err)
 		os.Exit(1)
 	}
 }
@@ -29,27 +27,27 @@ func main() {
 // serve runs the node. The first argument is the name of the role.
 func serve(args []string) error {
 	if len(args) == 0 || args[0] != "control" {
-		return fmt.Errorf("the first argument is %q: it must be control", args)
+		return fmt.Errorf("invalid arguments %q: the first must be control", args)
 	}
 	cfg := control.DefaultConfig()
-	flags := flag.NewFlagSet("mortal", flag.ContinueOnError)
-	flags.Func("etcd", "endpoint of the topology", func(s string) error { cfg.Etcd = []string{s}; return nil })
+	flags := flag.NewFlagSet("failpoint control", flag.ContinueOnError)
+	flags.Func("etcd", "etcd endpoint of the topology", func(s string) error { cfg.Etcd = []string{s}; return nil })
 	flags.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT")
-	flags.StringVar(&cfg.Name, "name", cfg.Name, "what this node is called")
-	flags.StringVar(&cfg.CredentialsFile, "credentials", "", "file with the accounts on the servers")
-	file := flags.String("order", "", "file that names the point at which to die")
+	flags.StringVar(&cfg.Name, "name", cfg.Name, "name of this control node")
+	flags.StringVar(&cfg.CredentialsFile, "credentials", "", "file with the MySQL account credentials")
+	file := flags.String("order", "", "file that specifies the workflow point at which to crash")
 	if err := flags.Parse(args[1:]); err != nil {
 		return err
 	}
-	cfg.Seam = func(p run.Point) error {
-		o, due := order.Take(*file, p)
+	cfg.Failpoint = func(p run.Point) error {
+		trigger, fired := order.Consume(*file, p)
 		switch {
-		case !due:
+		case !fired:
 			return nil
-		case o.Victim != 0:
-			return syscall.Kill(o.Victim, syscall.SIGKILL)
+		case trigger.Victim != 0:
+			return syscall.Kill(trigger.Victim, syscall.SIGKILL)
 		}
-		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // it cannot fail for oneself
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // a process can always signal itself
 		select {}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)

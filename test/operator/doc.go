@@ -1,5 +1,4 @@
-// Package operator does what an operator does about the orchestrator, by the command line on a real cluster: looks at findings, forbids and allows
-// repairs, reads what was done and what was not, and is told by hooks. Each command is read as text and as JSON.
+// Package operator tests the orchestrator's command line interface on a real cluster. It inspects findings, blocks and allows recoveries, reads the recovery history and receives hooks. Commands are checked with both text and JSON output.
 //
-// How a repair is made, and whether it was right, is the business of other tests.
+// Other packages test the correctness of the recoveries themselves.
 package operator

@@ -18,39 +18,38 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// families are those that are tested: what is tested here hardly depends on it, so the short form takes one.
-func families() []string {
+// flavors returns the flavors to test. The behavior barely depends on the flavor, so short runs use only one.
+func flavors() []string {
 	if os.Getenv("PELORUS_LONG") != "" {
-		return servers.Families()
+		return servers.Flavors()
 	}
 	return []string{servers.MariaDB}
 }
 
-// operator is somebody with a cluster of one shard, three tablets, and hooks that write what they are told to a directory, each to a
-// file of its own: several run at once.
+// operator drives a cluster with one shard and three tablets. Hooks write their payloads to hookDir, one file each because they run concurrently.
 type operator struct {
 	t *testing.T
 	*cluster.Cluster
-	told    string
+	hookDir string
 	shard   string
-	primary string // the alias of the first
+	primary string // alias of the initial primary
 }
 
-func start(t *testing.T, family string) *operator {
-	o := &operator{t: t, told: t.TempDir(), shard: "commerce/-"}
-	note := filepath.Join(t.TempDir(), "note.sh")
-	script := fmt.Sprintf("#!/bin/sh\nset -e\nf=$(mktemp '%s/XXXXXXXX')\ncat > \"$f\"\nmv \"$f\" \"$f.json\"\n", o.told)
-	if err := os.WriteFile(note, []byte(script), 0o700); err != nil {
+func start(t *testing.T, flavor string) *operator {
+	o := &operator{t: t, hookDir: t.TempDir(), shard: "commerce/-"}
+	hookScript := filepath.Join(t.TempDir(), "note.sh")
+	script := fmt.Sprintf("#!/bin/sh\nset -e\nf=$(mktemp '%s/XXXXXXXX')\ncat > \"$f\"\nmv \"$f\" \"$f.json\"\n", o.hookDir)
+	if err := os.WriteFile(hookScript, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	hooks := filepath.Join(t.TempDir(), "hooks.yaml")
-	text := fmt.Sprintf("hooks: [{name: note, on: [detected, before, after, failed], command: [%s]}]", note)
+	text := fmt.Sprintf("hooks: [{name: note, on: [detected, before, after, failed], command: [%s]}]", hookScript)
 	if err := os.WriteFile(hooks, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PELORUS_CONTROL_HOOKS", hooks)
 	t.Setenv("USER", "ann")
-	o.Cluster = cluster.Start(t, cluster.Options{Family: family, Args: []string{"--shards=-", "--replicas", "2"}})
+	o.Cluster = cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--shards=-", "--replicas", "2"}})
 	for _, p := range o.Processes() {
 		if p.Role == devcluster.RoleTablet && p.TabletType == "primary" {
 			o.primary = p.Tablet
@@ -59,8 +58,8 @@ func start(t *testing.T, family string) *operator {
 	return o
 }
 
-// document runs a command with --json and decodes what it prints.
-func (o *operator) document(args ...string) map[string]any {
+// runJSON runs a command with --json and decodes what it prints.
+func (o *operator) runJSON(args ...string) map[string]any {
 	o.t.Helper()
 	out := o.Pelorus(append(args, "--json")...)
 	var doc map[string]any
@@ -70,8 +69,8 @@ func (o *operator) document(args ...string) map[string]any {
 	return doc
 }
 
-// says runs a command until its output has all of the words.
-func (o *operator) says(args string, words ...string) string {
+// waitOutput repeats a command until its output contains all of the words.
+func (o *operator) waitOutput(args string, words ...string) string {
 	o.t.Helper()
 	var out string
 	o.WaitFor(fmt.Sprintf("%q in the output of pelorus %s", words, args), func() error {
@@ -89,10 +88,10 @@ func (o *operator) says(args string, words ...string) string {
 	return out
 }
 
-// events are what the hooks were told.
-func (o *operator) events(moment string) []map[string]any {
+// hookEvents returns the payloads that hooks received for the given moment.
+func (o *operator) hookEvents(moment string) []map[string]any {
 	o.t.Helper()
-	files, err := filepath.Glob(filepath.Join(o.told, "*.json"))
+	files, err := filepath.Glob(filepath.Join(o.hookDir, "*.json"))
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -104,7 +103,7 @@ func (o *operator) events(moment string) []map[string]any {
 		}
 		var e map[string]any
 		if err := json.Unmarshal(b, &e); err != nil {
-			o.t.Fatalf("a hook was told %q: %v", b, err)
+			o.t.Fatalf("invalid hook payload %q: %v", b, err)
 		}
 		if e["moment"] == moment {
 			out = append(out, e)
@@ -114,20 +113,20 @@ func (o *operator) events(moment string) []map[string]any {
 }
 
 func TestOperator(t *testing.T) {
-	for _, family := range families() {
-		t.Run(family, func(t *testing.T) {
-			o := start(t, family)
+	for _, flavor := range flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			o := start(t, flavor)
 			for _, step := range []struct {
 				name string
 				run  func(*operator)
 			}{
-				{"calm", calm}, {"decisions outlive everything", decisions}, {"left alone", leftAlone}, {"repaired", repaired}, {"documented", documented},
-				{"topology restored", restored},
+				{"healthy", checkHealthyOutput}, {"policy survives restart", checkPolicySurvivesRestart}, {"observe mode", checkObserveMode}, {"repaired", checkRecoveryAfterObserveMode}, {"documented", checkMetricsDocumented},
+				{"topology restored", checkTopologyRestore},
 			} {
 				if !t.Run(step.name, func(t *testing.T) {
-					now := *o
-					now.t, now.Cluster = t, o.For(t)
-					step.run(&now)
+					sub := *o
+					sub.t, sub.Cluster = t, o.For(t)
+					step.run(&sub)
 				}) {
 					return
 				}
@@ -136,55 +135,55 @@ func TestOperator(t *testing.T) {
 	}
 }
 
-// A machine whose disk is nearly full, or which stood still for a second, is not the business of these tests; that it is found is right.
+// These findings correctly describe the test machine (a nearly full disk, a one-second pause), so the tests ignore them.
 const diskLow, hostPaused = "disk_low", "host_paused"
 
-// foundIn finds the findings in what `orchestrator analyse` prints.
-var foundIn = regexp.MustCompile(`(?m)^  ([a-z_]+), `)
+// findingPattern matches the finding codes in the output of `orchestrator analyse`.
+var findingPattern = regexp.MustCompile(`(?m)^  ([a-z_]+), `)
 
-// calm looks at a cluster that is well.
-func calm(o *operator) {
+// checkHealthyOutput checks the output of the commands on a healthy cluster.
+func checkHealthyOutput(o *operator) {
 	full := false
-	o.WaitFor("nothing to be found", func() error {
+	o.WaitFor("no findings", func() error {
 		out, err := o.Try("orchestrator", "analyse")
 		if err != nil {
 			return err
 		}
-		wrong := foundIn.FindAllStringSubmatch(out, -1)
-		full = slices.ContainsFunc(wrong, func(m []string) bool { return m[1] == diskLow })
+		findings := findingPattern.FindAllStringSubmatch(out, -1)
+		full = slices.ContainsFunc(findings, func(m []string) bool { return m[1] == diskLow })
 		switch {
-		case slices.ContainsFunc(wrong, func(m []string) bool { return m[1] != diskLow && m[1] != hostPaused }),
-			len(wrong) == 0 && !strings.Contains(out, o.shard+": nothing is wrong"),
+		case slices.ContainsFunc(findings, func(m []string) bool { return m[1] != diskLow && m[1] != hostPaused }),
+			len(findings) == 0 && !strings.Contains(out, o.shard+": nothing is wrong"),
 			!strings.Contains(out, "1 shard, as "):
-			return fmt.Errorf("there is\n%s", out)
+			return fmt.Errorf("output:\n%s", out)
 		}
 		return nil
 	})
-	shards, _ := o.document("orchestrator", "analyse", "commerce")["shards"].([]any)
+	shards, _ := o.runJSON("orchestrator", "analyse", "commerce")["shards"].([]any)
 	if len(shards) != 1 {
 		o.t.Fatalf("shards %v", shards)
 	}
 	if s := shards[0].(map[string]any); s["looked_at"] == nil || s["running"] != "" || s["elsewhere"] != nil {
 		o.t.Errorf("the shard: %v", s)
 	}
-	o.says("top --once", "1 shard  1 ok", o.shard, "2/2")
-	if doc := o.document("top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil || doc["workflows"] == nil {
+	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
+	if doc := o.runJSON("top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil || doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}
-	o.says("doctor", "release  ", "3 agents, 1 control node", "gateways do not register")
+	o.waitOutput("doctor", "release  ", "3 agents, 1 control node", "gateways do not register")
 	if !full {
-		o.says("doctor", "0 findings")
+		o.waitOutput("doctor", "0 findings")
 	}
-	upgrade, _ := o.document("doctor")["upgrade"].(map[string]any)
+	upgrade, _ := o.runJSON("doctor")["upgrade"].(map[string]any)
 	if parts, _ := upgrade["parts"].([]any); len(parts) != 4 || upgrade["next"] != nil || upgrade["blind"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
-	o.says("maintenance list", "ID  PLACE")
-	o.says("orchestrator mode", "cluster  act")
+	o.waitOutput("maintenance list", "ID  PLACE")
+	o.waitOutput("orchestrator mode", "cluster  act")
 }
 
-// decisions forbids and then starts everything anew: etcd, agents, servers and the control node.
-func decisions(o *operator) {
+// checkPolicySurvivesRestart blocks recoveries and then restarts etcd, the agents, the servers and the control node.
+func checkPolicySurvivesRestart(o *operator) {
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
 	out := o.Pelorus("maintenance", "start", "--keyspace", "commerce", "--shard", "-", "--for", "1h", "--freeze", "--reason", "new disks")
 	id := regexp.MustCompile(`m[0-9a-f]{6}`).FindString(out)
@@ -193,20 +192,20 @@ func decisions(o *operator) {
 	}
 	o.Down()
 	o.Up()
-	for _, p := range o.Processes() { // until a restarted replica knows that it lacks nothing, the primary could not be replaced
+	for _, p := range o.Processes() { // a failover needs the replicas to have reached their required positions
 		if p.Role == devcluster.RoleTablet && p.Tablet != o.primary {
-			o.says("tablet status "+p.Tablet, `"receiver": "Yes"`, `"owed": ""`)
+			o.waitOutput("tablet status "+p.Tablet, `"receiver": "Yes"`, `"owed": ""`)
 		}
 	}
-	o.says("orchestrator mode", "commerce  observe  ann")
-	o.says("maintenance list", id, o.shard, "freeze", "ann", "new disks")
-	windows, _ := o.document("maintenance", "list")["windows"].([]any)
+	o.waitOutput("orchestrator mode", "commerce  observe  ann")
+	o.waitOutput("maintenance list", id, o.shard, "freeze", "ann", "new disks")
+	windows, _ := o.runJSON("maintenance", "list")["windows"].([]any)
 	if len(windows) != 1 || windows[0].(map[string]any)["id"] != id {
 		o.t.Errorf("windows %v", windows)
 	}
-	o.says("top --once", "observe mode: commerce (by ann)", "freeze: "+o.shard)
+	o.waitOutput("top --once", "observe mode: commerce (by ann)", "freeze: "+o.shard)
 	o.Pelorus("maintenance", "end", id)
-	_, _ = o.Try("recovery", "allow", o.shard) // on a busy machine a repair may have failed while the cluster was started
+	_, _ = o.Try("recovery", "allow", o.shard) // on a busy machine a repair may have failed during startup
 	for _, refused := range []string{"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none", "recovery allow " + o.shard,
 		"maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-"} {
 		if out, err := o.Try(strings.Fields(refused)...); err == nil {
@@ -215,52 +214,52 @@ func decisions(o *operator) {
 	}
 }
 
-// leftAlone ends the primary's server in observe mode: it is found, explained, told, written down and not repaired.
-func leftAlone(o *operator) {
+// checkObserveMode stops the primary's server in observe mode. The failure must be detected, explained, sent to hooks and recorded, but not repaired.
+func checkObserveMode(o *operator) {
 	o.Pelorus("tablet", "stop", o.primary, "--force", "--fast")
-	o.says("orchestrator analyse "+o.shard, "primary_server_dead, the shard", o.primary+" server.running: false ("+o.primary, "does not begin: keyspace commerce is in observe mode (set by ann)")
-	out := o.says("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined", "observe mode (set by ann)")
+	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard", o.primary+" server.running: false ("+o.primary, "does not begin: keyspace commerce is in observe mode (set by ann)")
+	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined", "observe mode (set by ann)")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
-	o.says("recovery show "+id, "cause       primary_server_dead", "state       declined", "primary_server_dead of "+o.shard, "server.running", o.shard+", term 1")
-	if doc := o.document("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" || doc["workflow"] == nil {
+	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined", "primary_server_dead of "+o.shard, "server.running", o.shard+", term 1")
+	if doc := o.runJSON("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" || doc["workflow"] == nil {
 		o.t.Errorf("%v", doc)
 	}
 	if out := o.Pelorus("recovery", "list", "--run"); strings.Contains(out, "primary_server_dead") {
-		o.t.Errorf("it was repaired all the same:\n%s", out)
+		o.t.Errorf("a recovery ran in observe mode:\n%s", out)
 	}
-	o.WaitFor("the hook is told", func() error {
-		for _, e := range o.events("detected") {
+	o.WaitFor("the detected hook", func() error {
+		for _, e := range o.hookEvents("detected") {
 			if e["finding"] == "primary_server_dead" && e["shard"] == "-" && e["will"] == false && e["evidence"] != nil {
 				return nil
 			}
 		}
-		return fmt.Errorf("told %v", o.events("detected"))
+		return fmt.Errorf("hook payloads: %v", o.hookEvents("detected"))
 	})
 }
 
-// repaired allows it again.
-func repaired(o *operator) {
+// checkRecoveryAfterObserveMode leaves observe mode and checks that the recovery runs.
+func checkRecoveryAfterObserveMode(o *operator) {
 	o.Pelorus("orchestrator", "mode", "inherit", "commerce")
-	out := o.says("recovery list "+o.shard+" --run --since 1h --cure emergency_reparent", "primary_server_dead", "done")
+	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --cure emergency_reparent", "primary_server_dead", "done")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
-	o.says("recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
-	list, _ := o.document("recovery", "list", "--run")["recoveries"].([]any)
+	o.waitOutput("recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
+	list, _ := o.runJSON("recovery", "list", "--run")["recoveries"].([]any)
 	if !slices.ContainsFunc(list, func(r any) bool { return r.(map[string]any)["id"] == id }) {
 		o.t.Errorf("recoveries %v", list)
 	}
 	for _, moment := range []string{"before", "after"} {
-		o.WaitFor("the hook is told "+moment, func() error {
-			if got := o.events(moment); !slices.ContainsFunc(got, func(e map[string]any) bool { return e["workflow"] == id && e["cure"] == "emergency_reparent" }) {
-				return fmt.Errorf("told %v", got)
+		o.WaitFor("the hook for moment "+moment, func() error {
+			if got := o.hookEvents(moment); !slices.ContainsFunc(got, func(e map[string]any) bool { return e["workflow"] == id && e["cure"] == "emergency_reparent" }) {
+				return fmt.Errorf("hook payloads: %v", got)
 			}
 			return nil
 		})
 	}
 }
 
-// documented holds the metrics and events of all roles against docs/observability.md.
-func documented(o *operator) {
-	doc, err := os.ReadFile("../../docs/observability.md")
+// checkMetricsDocumented checks that docs/observability.md lists the metrics and events of all roles.
+func checkMetricsDocumented(o *operator) {
+	doc, err := os.ReadFile("../../../../docs/observability.md")
 	if err != nil {
 		o.t.Fatal(err)
 	}

@@ -17,9 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// restored puts the shard's record back to what it was before the last change of primary, as a backup of the topology does. Nobody but the new
-// primary serves, which its clients do not notice, nobody else is made primary, and the record is mended when that is allowed.
-func restored(o *operator) {
+// checkTopologyRestore resets the shard record to its state before the last reparent, as restoring a topology backup would. Only the current primary may serve, clients must see no errors, and no other tablet may be promoted. The record must be repaired once recoveries are allowed.
+func checkTopologyRestore(o *operator) {
 	processes := o.Processes()
 	i := slices.IndexFunc(processes, func(p devcluster.Process) bool { return p.Role == devcluster.RoleTopo })
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -34,9 +33,9 @@ func restored(o *operator) {
 		o.t.Fatalf("the shard is %v, %v", now, err)
 	}
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
-	before := func(rec *topov1.Shard) error { rec.Term, rec.Primary = proto.Uint64(1), &o.primary; return nil }
-	held, leaseErr := tp.Get(ctx, "leases/commerce/-")
-	if err := errors.Join(leaseErr, tp.UpdateShard(ctx, "commerce", "-", before), tp.Revoke(ctx, held.Lease)); err != nil {
+	rewind := func(rec *topov1.Shard) error { rec.Term, rec.Primary = proto.Uint64(1), &o.primary; return nil }
+	leaseKV, leaseErr := tp.Get(ctx, "leases/commerce/-")
+	if err := errors.Join(leaseErr, tp.UpdateShard(ctx, "commerce", "-", rewind), tp.Revoke(ctx, leaseKV.Lease)); err != nil {
 		o.t.Fatal(err)
 	}
 
@@ -49,10 +48,10 @@ func restored(o *operator) {
 	if _, err := db.ExecContext(ctx, "CREATE TABLE restored (id INT PRIMARY KEY)"); err != nil {
 		o.t.Fatal(err)
 	}
-	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); { // longer than the lease that is lost
+	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); { // outlast the revoked lease
 		write()
 	}
-	o.says("orchestrator analyse "+o.shard, "record_outdated", "restore_record", "observe mode")
+	o.waitOutput("orchestrator analyse "+o.shard, "record_outdated", "restore_record", "observe mode")
 	for _, kind := range []string{"planned", "emergency"} {
 		if _, err := o.Try("reparent", kind, o.shard); err == nil || !strings.Contains(err.Error(), now.GetPrimary()+" reigns in term 2") {
 			o.t.Errorf("reparent %s: %v", kind, err)
@@ -61,15 +60,15 @@ func restored(o *operator) {
 	write()
 
 	o.Pelorus("orchestrator", "mode", "inherit", "commerce")
-	o.WaitFor("the record is mended", func() error {
+	o.WaitFor("the shard record to be repaired", func() error {
 		rec, _, err := tp.Shard(ctx, "commerce", "-")
 		if err == nil && (rec.GetTerm() != 2 || rec.GetPrimary() != now.GetPrimary()) {
-			err = fmt.Errorf("%s reigns in term %d", rec.GetPrimary(), rec.GetTerm())
+			err = fmt.Errorf("%s is primary in term %d", rec.GetPrimary(), rec.GetTerm())
 		}
 		write()
 		return err
 	})
-	o.says("recovery list "+o.shard+" --run --cure restore_record", "restore_record", "done")
+	o.waitOutput("recovery list "+o.shard+" --run --cure restore_record", "restore_record", "done")
 	o.Pelorus("reparent", "planned", o.shard)
 	write()
 }

@@ -15,40 +15,37 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// diskSize is the size of a disk of its own for one tablet, which takes only as much as is written to it.
+// diskSize is the size of the sparse disk image for one tablet.
 const diskSize = 2 << 30
 
-// TestDiskStalls has the disk of the primary's host take no writes any more, from one moment to the next: server and agent live, and
-// whatever they write does not come back. Another reigns, though the agent cannot write down that its reign has ended; when the disk
-// comes back the shard is whole.
+// TestDiskStalls freezes the primary's filesystem, so that the server and agent keep running but their writes block. Another tablet must be promoted although the agent cannot persist the end of its term. The shard must become healthy when the disk thaws.
 func TestDiskStalls(t *testing.T) {
-	onOwnDisk(t, func(w *world, d *disk) {
-		before, alias := w.known(), w.primary()
+	withDiskFault(t, func(fx *fixture, d *disk) {
+		before, alias := fx.recoveryIDs(), fx.primary()
 		d.freeze()
-		w.replaced(alias, before, "primary_disk_stalled")
+		fx.waitFailover(alias, before, "primary_disk_stalled")
 		d.thaw()
-		w.whole()
+		fx.waitHealthy()
 	})
 }
 
-// TestDiskTurnsReadOnly has the primary's file system give up, as it does after an error. Another reigns, whether the server dies of it or
-// not, and people are told that it was the disk.
+// TestDiskTurnsReadOnly aborts the primary's filesystem, as an I/O error would. Another tablet must be promoted whether or not the server crashes, and the findings must name the disk.
 func TestDiskTurnsReadOnly(t *testing.T) {
-	onOwnDisk(t, func(w *world, d *disk) {
-		alias := w.primary()
-		d.run("mount", "-o", "remount,abort", d.at)
-		w.WaitFor("another primary", func() error {
-			if w.primary() == alias {
-				return fmt.Errorf("%s reigns:\n%s", alias, w.Pelorus("recovery", "list"))
+	withDiskFault(t, func(fx *fixture, d *disk) {
+		alias := fx.primary()
+		d.run("mount", "-o", "remount,abort", d.mountPoint)
+		fx.WaitFor("a new primary", func() error {
+			if fx.primary() == alias {
+				return fmt.Errorf("%s is still primary:\n%s", alias, fx.Pelorus("recovery", "list"))
 			}
 			return nil
 		})
-		if err := w.load.Progress(20, time.Minute); err != nil {
-			w.t.Error(err)
+		if err := fx.load.WaitProgress(20, time.Minute); err != nil {
+			fx.t.Error(err)
 		}
-		w.t.Log(w.Pelorus("recovery", "list"))
-		w.WaitFor("a word of the disk", func() error {
-			if out := w.Pelorus("orchestrator", "analyse"); !strings.Contains(out, alias+" server.disk_read_only: true") {
+		fx.t.Log(fx.Pelorus("recovery", "list"))
+		fx.WaitFor("a finding about the disk", func() error {
+			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out, alias+" server.disk_read_only: true") {
 				return errors.New(out)
 			}
 			return nil
@@ -56,67 +53,67 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 	})
 }
 
-// onOwnDisk lets something happen to the disk of a primary that is written to, in a cluster of each family; nothing may be lost by it.
-func onOwnDisk(t *testing.T, accident func(*world, *disk)) {
+// withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No acknowledged write may be lost.
+func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
 	if os.Getenv("PELORUS_LONG") == "" {
-		t.Skip("it takes a minute for each family, and needs loop devices: PELORUS_LONG=1")
+		t.Skip("needs loop devices and a minute per flavor; set PELORUS_LONG=1 to run")
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family)
-			w.load.Stop() // while the cluster is down
-			alias := w.primary()
-			d := mount(t, w.Cluster, alias)
-			w.whole()
-			if w.primary() != alias { // the others were faster to come up
-				w.Pelorus("reparent", "planned", keyspace+"/"+shard, "--new-primary", alias)
-				w.whole()
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := newFixture(t, flavor)
+			fx.load.Stop() // while the cluster is down
+			alias := fx.primary()
+			d := mount(t, fx.Cluster, alias)
+			fx.waitHealthy()
+			if fx.primary() != alias { // the other tablets started first and failed over
+				fx.Pelorus("reparent", "planned", keyspace+"/"+shard, "--new-primary", alias)
+				fx.waitHealthy()
 			}
-			w.load = ledger.Start(t, w.db, 2)
-			if err := w.load.Progress(20, time.Minute); err != nil {
+			fx.load = ledger.Start(t, fx.db, 2)
+			if err := fx.load.WaitProgress(20, time.Minute); err != nil {
 				t.Fatal(err)
 			}
-			accident(w, d)
-			w.load.Stop()
-			v, err := w.load.Judge(t.Context(), w.db)
-			if err != nil || len(v.Lost) > 0 || len(v.Denied) > 0 {
-				t.Errorf("the books: %+v, %v", v, err)
+			inject(fx, d)
+			fx.load.Stop()
+			v, err := fx.load.Check(t.Context(), fx.db)
+			if err != nil || len(v.Lost) > 0 || len(v.Unexpected) > 0 {
+				t.Errorf("history check: %+v, %v", v, err)
 			}
 			t.Logf("%d rows checked", v.Checked)
 		})
 	}
 }
 
-// disk is the disk of one tablet.
+// disk is a loop-mounted filesystem for one tablet.
 type disk struct {
-	t      *testing.T
-	at     string
-	frozen bool
+	t          *testing.T
+	mountPoint string
+	frozen     bool
 }
 
-// mount puts the data of a tablet of a cluster on a disk of its own; the cluster is down meanwhile.
+// mount stops the cluster, moves a tablet's data to a separate filesystem, and restarts the cluster.
 func mount(t *testing.T, c *cluster.Cluster, alias string) *disk {
 	t.Helper()
-	d := &disk{t: t, at: filepath.Join(c.Dir, "tablets", alias)}
-	image, old := filepath.Join(c.Dir, "disk.ext4"), d.at+".old"
+	d := &disk{t: t, mountPoint: filepath.Join(c.Dir, "tablets", alias)}
+	image, old := filepath.Join(c.Dir, "disk.ext4"), d.mountPoint+".old"
 	c.Down()
 	f, err := os.Create(image)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.Truncate(diskSize), f.Close(), os.Rename(d.at, old), os.Mkdir(d.at, 0o750)); err != nil {
+	if err := errors.Join(f.Truncate(diskSize), f.Close(), os.Rename(d.mountPoint, old), os.Mkdir(d.mountPoint, 0o750)); err != nil {
 		t.Fatal(err)
 	}
 	d.run("mkfs.ext4", "-q", "-F", image)
-	if out, err := exec.CommandContext(t.Context(), "mount", "-o", "loop,errors=remount-ro", image, d.at).CombinedOutput(); err != nil {
-		t.Skipf("this machine mounts no image: %v: %s", err, out)
+	if out, err := exec.CommandContext(t.Context(), "mount", "-o", "loop,errors=remount-ro", image, d.mountPoint).CombinedOutput(); err != nil {
+		t.Skipf("cannot mount a disk image on this machine: %v: %s", err, out)
 	}
 	t.Cleanup(func() { // before the cluster's directory is removed
 		d.thaw()
 		c.Down()
-		d.run("umount", d.at)
+		d.run("umount", d.mountPoint)
 	})
-	d.run("cp", "-a", old+"/.", d.at)
+	d.run("cp", "-a", old+"/.", d.mountPoint)
 	c.Up()
 	return d
 }
@@ -128,11 +125,11 @@ func (d *disk) run(name string, args ...string) {
 	}
 }
 
-func (d *disk) freeze() { d.run("fsfreeze", "-f", d.at); d.frozen = true }
+func (d *disk) freeze() { d.run("fsfreeze", "-f", d.mountPoint); d.frozen = true }
 
 func (d *disk) thaw() {
 	if d.frozen {
-		d.run("fsfreeze", "-u", d.at)
+		d.run("fsfreeze", "-u", d.mountPoint)
 	}
 	d.frozen = false
 }

@@ -1,7 +1,6 @@
-// Package orchestrator holds the orchestrator against real clusters: what dies is replaced by itself, with a record that says why,
-// whichever control node is left; what is well, or what people forbid, is left alone.
+// Package orchestrator tests automatic recovery on real clusters. Any surviving control node must replace a dead primary and record the reason. No recovery may run on a healthy shard or against the operator's policy.
 //
-// How long writes stay away is measured by test/fault.
+// Write downtime is measured in test/fault.
 package orchestrator
 
 import (
@@ -45,106 +44,106 @@ keyspaces:
     replicas: 2
 `
 
-// calm is how long a healthy cluster is watched under load.
-const calm = 5 * time.Second
+// observeDuration is how long a healthy cluster is watched under load.
+const observeDuration = 5 * time.Second
 
-// world is a cluster under load, with a way to its records.
-type world struct {
+// fixture is a cluster under load, with access to its topology and workflow journal.
+type fixture struct {
 	*cluster.Cluster
 	t       *testing.T
 	topo    *topo.Topo
 	journal *run.Journal
 	db      *sql.DB
-	load    *ledger.Ledger
+	load    *ledger.Workload
 }
 
-// TestOrchestrator takes one cluster of each family from one accident to the next.
+// TestOrchestrator runs a sequence of failures against one cluster per flavor.
 func TestOrchestrator(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family)
-			for _, part := range []struct {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := newFixture(t, flavor)
+			for _, scenario := range []struct {
 				name string
-				run  func(*world)
+				run  func(*fixture)
 			}{
 				{"healthy", healthy},
-				{"observed", observed},
+				{"observe mode", observeMode},
 				{"server killed", serverKilled},
 				{"processes killed with the control node", processesKilled},
-				{"host stands still", standsStill},
-				{"a replica writes a row of its own", strays},
+				{"host paused", hostPaused},
+				{"errant transaction on a replica", errantTransaction},
 			} {
-				t.Run(part.name, func(t *testing.T) {
-					in := *w
-					in.t, in.Cluster = t, w.For(t)
-					part.run(&in)
+				t.Run(scenario.name, func(t *testing.T) {
+					sub := *fx
+					sub.t, sub.Cluster = t, fx.For(t)
+					scenario.run(&sub)
 				})
 			}
-			w.load.Stop()
-			v, err := w.load.Judge(t.Context(), w.db)
-			if err != nil || len(v.Lost) > 0 || len(v.Denied) > 0 {
-				t.Errorf("the books: %+v, %v", v, err)
+			fx.load.Stop()
+			v, err := fx.load.Check(t.Context(), fx.db)
+			if err != nil || len(v.Lost) > 0 || len(v.Unexpected) > 0 {
+				t.Errorf("history check: %+v, %v", v, err)
 			}
 			t.Logf("%d rows checked", v.Checked)
 		})
 	}
 }
 
-func newWorld(t *testing.T, family string) *world {
-	w := &world{t: t, Cluster: cluster.Start(t, cluster.Options{Family: family, Config: config})}
+func newFixture(t *testing.T, flavor string) *fixture {
+	fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config})}
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", w.process(devcluster.RoleTopo).Port)}, Logger: log})
+	store, err := etcd.Open(etcd.Config{Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", fx.process(devcluster.RoleTopo).Port)}, Logger: log})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { store.Close() })
-	w.topo = topo.New(store).WithLogger(log)
-	w.journal = run.NewJournal(w.topo, log)
-	w.db = w.DB(keyspace)
-	if _, err := w.db.ExecContext(t.Context(), ledger.DDL); err != nil {
+	fx.topo = topo.New(store).WithLogger(log)
+	fx.journal = run.NewJournal(fx.topo, log)
+	fx.db = fx.DB(keyspace)
+	if _, err := fx.db.ExecContext(t.Context(), ledger.DDL); err != nil {
 		t.Fatal(err)
 	}
-	w.load = ledger.Start(t, w.db, 1)
-	return w
+	fx.load = ledger.Start(t, fx.db, 1)
+	return fx
 }
 
-// process is the first one of a role.
-func (w *world) process(role string) devcluster.Process {
-	w.t.Helper()
-	for _, p := range w.Processes() {
+// process returns the first process with the given role.
+func (fx *fixture) process(role string) devcluster.Process {
+	fx.t.Helper()
+	for _, p := range fx.Processes() {
 		if p.Role == role {
 			return p
 		}
 	}
-	w.t.Fatalf("the cluster has no %s", role)
+	fx.t.Fatalf("the cluster has no %s", role)
 	return devcluster.Process{}
 }
 
-// primary is who reigns, by the record.
-func (w *world) primary() string {
-	w.t.Helper()
-	rec, _, err := w.topo.Shard(w.t.Context(), keyspace, shard)
+// primary returns the primary named in the shard record.
+func (fx *fixture) primary() string {
+	fx.t.Helper()
+	rec, _, err := fx.topo.Shard(fx.t.Context(), keyspace, shard)
 	if err != nil {
-		w.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	return rec.GetPrimary()
 }
 
-// recoveries are those that the journal has, of a state if one is given, without those of the ids.
-func (w *world) recoveries(without []string, states ...workflowv1.State) ([]*workflowv1.Workflow, error) {
-	all, err := w.journal.List(w.t.Context(), run.Filter{Keyspace: keyspace, Finished: true})
+// recoveries returns the recoveries in the journal, except the excluded IDs. If states are given, it returns only recoveries in those states.
+func (fx *fixture) recoveries(exclude []string, states ...workflowv1.State) ([]*workflowv1.Workflow, error) {
+	all, err := fx.journal.List(fx.t.Context(), run.Filter{Keyspace: keyspace, Finished: true})
 	return slices.DeleteFunc(all, func(r *workflowv1.Workflow) bool {
-		return slices.Contains(without, r.GetId()) || !r.GetSpec().MessageIs(&orchv1.RecoverySpec{}) ||
+		return slices.Contains(exclude, r.GetId()) || !r.GetSpec().MessageIs(&orchv1.RecoverySpec{}) ||
 			len(states) > 0 && !slices.Contains(states, r.GetState())
 	}), err
 }
 
-// known are the ids of all recoveries until now.
-func (w *world) known() []string {
-	w.t.Helper()
-	all, err := w.recoveries(nil)
+// recoveryIDs returns the IDs of all recoveries so far.
+func (fx *fixture) recoveryIDs() []string {
+	fx.t.Helper()
+	all, err := fx.recoveries(nil)
 	if err != nil {
-		w.t.Fatal(err)
+		fx.t.Fatal(err)
 	}
 	var ids []string
 	for _, r := range all {
@@ -153,45 +152,45 @@ func (w *world) known() []string {
 	return ids
 }
 
-// replaced waits until the primary is another one, writes go on, and the recovery for one of the causes is done; it checks the record.
-func (w *world) replaced(old string, before []string, causes ...string) {
-	w.t.Helper()
+// waitFailover waits until an emergency reparent has replaced the primary and writes have resumed. It checks that the recorded evidence names one of the causes.
+func (fx *fixture) waitFailover(old string, before []string, causes ...string) {
+	fx.t.Helper()
 	var done *workflowv1.Workflow
-	w.WaitFor("an emergency reparent", func() error {
-		list, err := w.recoveries(before)
+	fx.WaitFor("an emergency reparent", func() error {
+		list, err := fx.recoveries(before)
 		for _, r := range list {
 			if r.GetKind() == "emergency_reparent" && r.GetState() == workflowv1.State_STATE_DONE {
 				done = r
 				return err
 			}
 		}
-		return errors.Join(err, fmt.Errorf("the journal has %s", text(list)))
+		return errors.Join(err, fmt.Errorf("the journal has %s", formatWorkflows(list)))
 	})
-	if now := w.primary(); now == old {
-		w.t.Errorf("%s still reigns", old)
+	if now := fx.primary(); now == old {
+		fx.t.Errorf("%s is still primary", old)
 	}
 	e := done.GetEvidence()
 	if !slices.Contains(causes, e.GetProblem()) || len(e.GetObservations()) == 0 || e.GetDecision() == "" || e.GetScope() != keyspace+"/"+shard {
-		w.t.Errorf("the evidence: %v; want one of %v", e, causes)
+		fx.t.Errorf("the evidence: %v; want one of %v", e, causes)
 	}
-	if list := w.Pelorus("workflow", "list", "--all"); !strings.Contains(list, done.GetId()) {
-		w.t.Errorf("the list lacks %s:\n%s", done.GetId(), list)
+	if list := fx.Pelorus("workflow", "list", "--all"); !strings.Contains(list, done.GetId()) {
+		fx.t.Errorf("the list lacks %s:\n%s", done.GetId(), list)
 	}
-	if err := w.load.Progress(20, time.Minute); err != nil {
-		w.t.Error(err)
+	if err := fx.load.WaitProgress(20, time.Minute); err != nil {
+		fx.t.Error(err)
 	}
-	w.t.Logf("%s for %s took %s", done.GetKind(), e.GetProblem(), done.GetUpdatedAt().AsTime().Sub(done.GetCreatedAt().AsTime()).Round(time.Millisecond))
+	fx.t.Logf("%s for %s took %s", done.GetKind(), e.GetProblem(), done.GetUpdatedAt().AsTime().Sub(done.GetCreatedAt().AsTime()).Round(time.Millisecond))
 }
 
-// whole waits until every tablet is well again and no recovery is under way.
-func (w *world) whole() {
-	w.t.Helper()
-	w.WaitFor("a cluster that is well", func() error {
-		open, err := w.recoveries(nil, workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING, workflowv1.State_STATE_WAITING)
+// waitHealthy waits until all tablets are healthy and no recovery is in progress.
+func (fx *fixture) waitHealthy() {
+	fx.t.Helper()
+	fx.WaitFor("a healthy cluster", func() error {
+		open, err := fx.recoveries(nil, workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING, workflowv1.State_STATE_WAITING)
 		if err != nil || len(open) > 0 {
-			return errors.Join(err, fmt.Errorf("under way: %s", text(open)))
+			return errors.Join(err, fmt.Errorf("in progress: %s", formatWorkflows(open)))
 		}
-		res, err := controlv1connect.NewClusterServiceClient(http.DefaultClient, "http://"+w.Control).GetStatus(w.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
+		res, err := controlv1connect.NewClusterServiceClient(http.DefaultClient, "http://"+fx.Control).GetStatus(fx.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
 		if err != nil {
 			return err
 		}
@@ -206,131 +205,130 @@ func (w *world) whole() {
 	})
 }
 
-func text(list []*workflowv1.Workflow) string {
+func formatWorkflows(list []*workflowv1.Workflow) string {
 	var out []string
 	for _, r := range list {
-		out = append(out, fmt.Sprintf("%s %s: %s %s", r.GetId(), workflow.StateWord(r.GetState()), r.GetTitle(), r.GetOperation().GetError()))
+		out = append(out, fmt.Sprintf("%s %s: %s %s", r.GetId(), workflow.StateName(r.GetState()), r.GetTitle(), r.GetOperation().GetError()))
 	}
 	return "[" + strings.Join(out, "; ") + "]"
 }
 
-// healthy: under load nothing is begun, and nothing is considered.
-func healthy(w *world) {
-	w.whole()
-	before := w.known()
-	<-time.After(calm)
-	list, err := w.recoveries(before)
+// healthy checks that no recovery is started or declined in a healthy cluster under load.
+func healthy(fx *fixture) {
+	fx.waitHealthy()
+	before := fx.recoveryIDs()
+	<-time.After(observeDuration)
+	list, err := fx.recoveries(before)
 	if err != nil || len(list) > 0 {
-		w.t.Errorf("recoveries of a healthy cluster: %s, %v", text(list), err)
+		fx.t.Errorf("recoveries of a healthy cluster: %s, %v", formatWorkflows(list), err)
 	}
 }
 
-// observed: what would be done is written down, and is not done.
-func observed(w *world) {
+// observeMode checks that a recovery is recorded but not run in observe mode.
+func observeMode(fx *fixture) {
 	observe := func(on bool) {
-		w.t.Helper()
-		err := w.topo.UpdatePolicy(w.t.Context(), func(p *orchv1.Policy) error {
+		fx.t.Helper()
+		err := fx.topo.UpdatePolicy(fx.t.Context(), func(p *orchv1.Policy) error {
 			p.Modes = []*orchv1.Mode{{Observe: &on, By: proto.String("the test")}}
 			return nil
 		})
 		if err != nil {
-			w.t.Fatal(err)
+			fx.t.Fatal(err)
 		}
 	}
-	before, old := w.known(), w.primary()
+	before, old := fx.recoveryIDs(), fx.primary()
 	observe(true)
-	w.Pelorus("tablet", "stop", old, "--force", "--fast") // a killed one may be back before its replicas have lost it
-	w.WaitFor("a record of what was not done", func() error {
-		list, err := w.recoveries(before)
+	fx.Pelorus("tablet", "stop", old, "--force", "--fast") // a killed server could restart before its replicas notice
+	fx.WaitFor("a declined recovery", func() error {
+		list, err := fx.recoveries(before)
 		for _, r := range list {
 			if r.GetState() == workflowv1.State_STATE_DECLINED && strings.HasPrefix(r.GetEvidence().GetDecision(), "the cluster is in observe mode (set by the test)") {
 				return err
 			}
 		}
-		return errors.Join(err, fmt.Errorf("the journal has %s", text(list)))
+		return errors.Join(err, fmt.Errorf("the journal has %s", formatWorkflows(list)))
 	})
-	w.Pelorus("tablet", "start", old)
-	if err := w.load.Progress(20, time.Minute); err != nil {
-		w.t.Error(err)
+	fx.Pelorus("tablet", "start", old)
+	if err := fx.load.WaitProgress(20, time.Minute); err != nil {
+		fx.t.Error(err)
 	}
-	list, err := w.recoveries(before)
+	list, err := fx.recoveries(before)
 	if list = slices.DeleteFunc(list, func(r *workflowv1.Workflow) bool { return r.GetState() == workflowv1.State_STATE_DECLINED }); err != nil || len(list) > 0 {
-		w.t.Errorf("begun in observe mode: %s, %v", text(list), err)
+		fx.t.Errorf("started in observe mode: %s, %v", formatWorkflows(list), err)
 	}
-	if now := w.primary(); now != old {
-		w.t.Errorf("%s has taken over from %s", now, old)
+	if now := fx.primary(); now != old {
+		fx.t.Errorf("%s has taken over from %s", now, old)
 	}
 	observe(false)
-	w.whole()
+	fx.waitHealthy()
 }
 
-// serverKilled: the agent lives and tells it. A small server may be back before its replicas have lost it, so this one dies whenever it
-// comes back, until another reigns.
-func serverKilled(w *world) {
-	before, old := w.known(), w.primary()
-	w.Kill("mysqld-" + old)
-	w.WaitFor("another primary", func() error {
-		if pid, ok := w.Running()["mysqld-"+old]; ok {
+// serverKilled kills the primary's server, and the surviving agent reports it. A small server may restart before its replicas notice, so it is killed repeatedly until the failover.
+func serverKilled(fx *fixture) {
+	before, old := fx.recoveryIDs(), fx.primary()
+	fx.Kill("mysqld-" + old)
+	fx.WaitFor("a new primary", func() error {
+		if pid, ok := fx.Running()["mysqld-"+old]; ok {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return err
 			}
 		}
-		rec, _, err := w.topo.Shard(w.t.Context(), keyspace, shard)
+		rec, _, err := fx.topo.Shard(fx.t.Context(), keyspace, shard)
 		if err == nil && rec.GetPrimary() == old {
-			err = fmt.Errorf("%s reigns", old)
+			err = fmt.Errorf("%s is still primary", old)
 		}
 		return err
 	})
-	w.replaced(old, before, "primary_server_dead")
+	fx.waitFailover(old, before, "primary_server_dead")
 }
 
-// processesKilled: agent and server die together with the control node whose shard it is; the other one takes over.
-func processesKilled(w *world) {
-	w.whole()
-	before, old := w.known(), w.primary()
+// processesKilled kills the primary's agent and server together with the control node that owns the shard. The other control node must take over.
+func processesKilled(fx *fixture) {
+	fx.waitHealthy()
+	before, old := fx.recoveryIDs(), fx.primary()
 	owner := share.Owner([]string{"control-1", "control-2"}, keyspace+"/"+shard)
-	w.Kill(owner)
-	w.Kill("tablet-" + old)
-	w.Kill("mysqld-" + old)
-	if owner == w.process(devcluster.RoleControl).Name {
-		w.Control = w.other(owner)
+	fx.Kill(owner)
+	fx.Kill("tablet-" + old)
+	fx.Kill("mysqld-" + old)
+	if owner == fx.process(devcluster.RoleControl).Name {
+		fx.Control = fx.otherControlAddr(owner)
 	}
-	w.replaced(old, before, "primary_processes_dead", "primary_server_dead", "primary_host_dead")
-	w.Up()
+	fx.waitFailover(old, before, "primary_processes_dead", "primary_server_dead", "primary_host_dead")
+	fx.Up()
 }
 
-// other is where another control node than one listens.
-func (w *world) other(name string) string {
-	w.t.Helper()
-	for _, p := range w.Processes() {
+// otherControlAddr returns the address of a control node other than the named one.
+func (fx *fixture) otherControlAddr(name string) string {
+	fx.t.Helper()
+	for _, p := range fx.Processes() {
 		if p.Role == devcluster.RoleControl && p.Name != name {
 			return fmt.Sprintf("127.0.0.1:%d", p.Port)
 		}
 	}
-	w.t.Fatalf("no control node but %s", name)
+	fx.t.Fatalf("no control node other than %s", name)
 	return ""
 }
 
-// standsStill: agent and server stand still until another reigns, and come back into a shard that has gone on.
-func standsStill(w *world) {
-	w.whole()
-	before, old := w.known(), w.primary()
-	running := w.Running()
+// hostPaused pauses the primary's agent and server until another tablet is promoted. After resuming, the tablet must become a replica.
+func hostPaused(fx *fixture) {
+	fx.waitHealthy()
+	before, old := fx.recoveryIDs(), fx.primary()
+	running := fx.Running()
 	signal := func(sig syscall.Signal) {
-		w.t.Helper()
+		fx.t.Helper()
 		for _, name := range []string{"tablet-" + old, "mysqld-" + old} {
 			if err := syscall.Kill(running[name], sig); err != nil {
-				w.t.Errorf("%v for %s: %v", sig, name, err)
+				fx.t.Errorf("%v for %s: %v", sig, name, err)
 			}
 		}
 	}
 	signal(syscall.SIGSTOP)
 	func() {
 		defer signal(syscall.SIGCONT)
-		w.replaced(old, before, "primary_host_dead")
+		fx.waitFailover(old, before, "primary_host_dead")
 	}()
-	w.WaitFor(old+" to be no primary", func() error {
-		rec, _, err := w.topo.TabletByAlias(w.t.Context(), old)
+	fx.WaitFor(old+" to become a replica", func() error {
+		rec, _, err := fx.topo.TabletByAlias(fx.t.Context(), old)
 		if err == nil && rec.GetType().String() != "TABLET_TYPE_REPLICA" {
 			err = fmt.Errorf("it is %s", rec.GetType())
 		}

@@ -1,8 +1,6 @@
-// Package release knows the releases of Pelorus by the file RELEASES, and builds their programs from the repository's history, so
-// that tests can let old and new programs work together.
+// Package release reads the RELEASES file and builds released Pelorus binaries from the Git history, so that tests can mix old and new versions.
 //
-// It fetches nothing: where the history is not there, as in a shallow clone, the test is skipped and says so, or fails if
-// PELORUS_HISTORY is "required". It keeps one program per release, beside the other programs that tests build.
+// It never fetches. If the history is missing, as in a shallow clone, the test is skipped, or fails if PELORUS_HISTORY is "required". One binary per release is cached in bin/, next to the other test binaries.
 package release
 
 import (
@@ -19,18 +17,18 @@ import (
 
 // Release is a line of RELEASES.
 type Release struct {
-	// Version is MAJOR.MINOR.PATCH, Commit the 40 digits of what was released, Date its day.
+	// Version is MAJOR.MINOR.PATCH, Commit is the 40-digit hash of the released commit, and Date is the release date.
 	Version, Commit, Date string
 }
 
-// line is the form of a line of RELEASES.
-var line = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40}) (\d{4}-\d{2}-\d{2})$`)
+// linePattern matches one line of RELEASES.
+var linePattern = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40}) (\d{4}-\d{2}-\d{2})$`)
 
-// parse reads the text of RELEASES, the oldest release first.
+// parse parses the content of RELEASES, which lists the oldest release first.
 func parse(text string) ([]Release, error) {
 	var out []Release
 	for l := range strings.Lines(text) {
-		m := line.FindStringSubmatch(strings.TrimSpace(l))
+		m := linePattern.FindStringSubmatch(strings.TrimSpace(l))
 		if m == nil {
 			return nil, fmt.Errorf("RELEASES: the line %q is not VERSION COMMIT DATE", l)
 		}
@@ -42,10 +40,10 @@ func parse(text string) ([]Release, error) {
 	return out, nil
 }
 
-// All are the releases, the oldest first.
+// All returns all releases, oldest first.
 func All(t testing.TB) []Release {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join(root(t), "RELEASES"))
+	b, err := os.ReadFile(filepath.Join(moduleRoot(t), "RELEASES"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,52 +54,52 @@ func All(t testing.TB) []Release {
 	return all
 }
 
-// Previous is the newest release: the one that this tree is upgraded from.
+// Previous returns the latest release, from which this tree must support upgrades.
 func Previous(t testing.TB) Release {
 	t.Helper()
 	all := All(t)
 	return all[len(all)-1]
 }
 
-// Binary is the path of the release's pelorus program. It is built when it is not there yet, which takes about a minute.
+// Binary returns the path of the release's pelorus binary. If it is not cached, building it takes about a minute.
 func (r Release) Binary(t testing.TB) string {
 	t.Helper()
-	r.needHistory(t)
-	path := filepath.Join(root(t), "bin", "pelorus-"+r.Version+"-"+r.Commit[:12])
+	r.requireHistory(t)
+	path := filepath.Join(moduleRoot(t), "bin", "pelorus-"+r.Version+"-"+r.Commit[:12])
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
-	if err := r.build(root(t), path); err != nil {
+	if err := r.build(moduleRoot(t), path); err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-// File is a file of the release.
+// File returns the content of a file at the release's commit.
 func (r Release) File(t testing.TB, name string) string {
 	t.Helper()
-	r.needHistory(t)
-	out, err := git(root(t), "show", r.Commit+":"+name)
+	r.requireHistory(t)
+	out, err := git(moduleRoot(t), "show", r.Commit+":"+name)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(out)
 }
 
-func (r Release) needHistory(t testing.TB) {
+func (r Release) requireHistory(t testing.TB) {
 	t.Helper()
-	_, err := git(root(t), "cat-file", "-e", r.Commit+"^{commit}")
+	_, err := git(moduleRoot(t), "cat-file", "-e", r.Commit+"^{commit}")
 	if err == nil {
 		return
 	}
-	why := fmt.Sprintf("release %s is not in the history of this clone (`git fetch --unshallow` brings it): %v", r.Version, err)
+	reason := fmt.Sprintf("release %s is not in the history of this clone (run `git fetch --unshallow`): %v", r.Version, err)
 	if os.Getenv("PELORUS_HISTORY") == "required" {
-		t.Fatal(why)
+		t.Fatal(reason)
 	}
-	t.Skip(why)
+	t.Skip(reason)
 }
 
-// build builds the release's program in a directory of its own and then puts it in its place as a whole: another test may look for it.
+// build builds the release in a temporary directory. It installs the binary atomically, because other tests may be looking for it.
 func (r Release) build(root, path string) error {
 	tree, err := os.MkdirTemp("", "pelorus-release-")
 	if err != nil {
@@ -117,36 +115,36 @@ func (r Release) build(root, path string) error {
 	if out, err := unpack.CombinedOutput(); err != nil {
 		return fmt.Errorf("unpack release %s: %w\n%s", r.Version, err, out)
 	}
-	program := filepath.Join(tree, "pelorus")
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", program, "./cmd/pelorus")
+	binary := filepath.Join(tree, "pelorus")
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", binary, "./cmd/pelorus")
 	cmd.Dir = tree
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build release %s: %w\n%s", r.Version, err, out)
 	}
-	return place(program, path)
+	return installBinary(binary, path)
 }
 
-// place copies a program to path, where it appears complete or not at all.
-func place(program, path string) error {
-	b, err := os.ReadFile(program)
+// installBinary copies a binary to path atomically.
+func installBinary(binary, path string) error {
+	b, err := os.ReadFile(binary)
 	if err != nil {
-		return fmt.Errorf("keep a release's program: %w", err)
+		return fmt.Errorf("install release binary: %w", err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return fmt.Errorf("keep a release's program: %w", err)
+		return fmt.Errorf("install release binary: %w", err)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "release-*")
 	if err != nil {
-		return fmt.Errorf("keep a release's program: %w", err)
+		return fmt.Errorf("install release binary: %w", err)
 	}
-	defer os.Remove(f.Name()) // it is elsewhere by then, unless something failed
+	defer os.Remove(f.Name()) // no effect after a successful rename
 	_, err = f.Write(b)
 	err = errors.Join(err, f.Chmod(0o755), f.Close())
 	if err == nil {
 		err = os.Rename(f.Name(), path)
 	}
 	if err != nil {
-		return fmt.Errorf("keep a release's program: %w", err)
+		return fmt.Errorf("install release binary: %w", err)
 	}
 	return nil
 }
@@ -162,8 +160,8 @@ func git(root string, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// root is the directory of the module.
-func root(t testing.TB) string {
+// moduleRoot returns the module's directory.
+func moduleRoot(t testing.TB) string {
 	t.Helper()
 	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
 	if err != nil {

@@ -23,25 +23,25 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestReleases: versions grow, this tree's is beyond all of them, and each commit calls itself what the line says.
+// TestReleases checks that versions increase, that this tree's version is the highest, and that each commit declares the version listed for it.
 func TestReleases(t *testing.T) {
 	last := ""
 	for _, r := range All(t) {
-		if ordered(r.Version) <= ordered(last) {
+		if sortKey(r.Version) <= sortKey(last) {
 			t.Errorf("release %s comes after %s", r.Version, last)
 		}
 		if own := r.File(t, "internal/version/version.go"); !strings.Contains(own, fmt.Sprintf("const Version = %q", r.Version)) {
-			t.Errorf("the commit of release %s calls itself otherwise:\n%s", r.Version, own)
+			t.Errorf("the commit of release %s declares a different version:\n%s", r.Version, own)
 		}
 		last = r.Version
 	}
-	if ordered(version.Version) <= ordered(last) {
-		t.Errorf("this tree calls itself %s, and %s is released already", version.Version, last)
+	if sortKey(version.Version) <= sortKey(last) {
+		t.Errorf("this tree has version %s, but %s is already released", version.Version, last)
 	}
 }
 
-// ordered makes a version comparable as text.
-func ordered(v string) string {
+// sortKey pads a version so that versions compare correctly as strings.
+func sortKey(v string) string {
 	var out strings.Builder
 	for part := range strings.SplitSeq(v, ".") {
 		fmt.Fprintf(&out, "%6s.", part)

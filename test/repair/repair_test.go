@@ -27,106 +27,106 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// flaw is a finding and how it comes about.
-type flaw struct {
+// fault describes how to cause a finding and which action repairs it.
+type fault struct {
 	name   string
 	code   analysis.Code
-	cure   analysis.Recovery
+	action analysis.Recovery
 	tablet string
-	bring  func(s *shard)
-	// after puts back what the repair is right to leave as it is; nil for nothing.
+	inject func(s *shard)
+	// after, if set, restores state that the repair correctly leaves unchanged.
 	after func(s *shard)
 }
 
-// open are the statements that let a server take writes.
-func open(fl *flavor.Flavor) []string {
+// writableSQL returns the statements that make a server writable.
+func writableSQL(fl *flavor.Flavor) []string {
 	if fl.IsMariaDB() {
 		return []string{"SET GLOBAL read_only=0"}
 	}
 	return []string{"SET GLOBAL super_read_only=0", "SET GLOBAL read_only=0"}
 }
 
-// semi is the family of semi-sync variables, its source and replica words.
-func semi(fl *flavor.Flavor) (source, replica string) {
+// semiSyncPrefixes returns the name prefixes of the source and replica semi-sync variables.
+func semiSyncPrefixes(fl *flavor.Flavor) (source, replica string) {
 	if fl.IsMariaDB() {
 		return "rpl_semi_sync_master_", "rpl_semi_sync_slave_"
 	}
 	return "rpl_semi_sync_source_", "rpl_semi_sync_replica_"
 }
 
-// source are the statements that point a server at another.
-func (s *shard) source(alias string) string {
+// changeSourceSQL returns the statement that sets alias as a server's replication source.
+func (s *shard) changeSourceSQL(alias string) string {
 	return s.fl.ChangeSource(flavor.Source{Host: "127.0.0.1", Port: s.tablets[alias].cfg.ServerPort, User: s.creds.Repl.User, Password: s.creds.Repl.Password})
 }
 
-func primaryFlaws() []flaw {
-	return []flaw{
-		{name: "the primary is read-only", code: analysis.PrimaryReadOnly, cure: analysis.OpenPrimary, tablet: a,
-			bring: func(s *shard) { s.sql(a, s.fl.ReadOnly()...) }},
-		{name: "the primary has a source", code: analysis.PrimaryHasSource, cure: analysis.DetachPrimary, tablet: a,
-			bring: func(s *shard) { s.sql(a, s.source(b)) }},
-		{name: "commits wait for a second only", code: analysis.PrimarySemiSyncOff, cure: analysis.SetSemiSync, tablet: a,
-			bring: func(s *shard) { source, _ := semi(s.fl); s.sql(a, "SET GLOBAL "+source+"timeout=1000") }},
-		{name: "commits do not wait", code: analysis.PrimarySemiSyncOff, cure: analysis.SetSemiSync, tablet: a,
-			bring: func(s *shard) { source, _ := semi(s.fl); s.sql(a, "SET GLOBAL "+source+"enabled=0") }},
-		{name: "commits wait for nothing", code: analysis.PrimarySemiSyncOn, cure: analysis.SetSemiSync, tablet: a,
-			bring: func(s *shard) {
+func primaryFaults() []fault {
+	return []fault{
+		{name: "the primary is read-only", code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a,
+			inject: func(s *shard) { s.sql(a, s.fl.ReadOnly()...) }},
+		{name: "the primary has a source", code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a,
+			inject: func(s *shard) { s.sql(a, s.changeSourceSQL(b)) }},
+		{name: "semi-sync timeout is one second", code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a,
+			inject: func(s *shard) { source, _ := semiSyncPrefixes(s.fl); s.sql(a, "SET GLOBAL "+source+"timeout=1000") }},
+		{name: "semi-sync is off", code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a,
+			inject: func(s *shard) { source, _ := semiSyncPrefixes(s.fl); s.sql(a, "SET GLOBAL "+source+"enabled=0") }},
+		{name: "semi-sync is on against the policy", code: analysis.PrimarySemiSyncOn, action: analysis.SetSemiSync, tablet: a,
+			inject: func(s *shard) {
 				s.setDurability(topov1.Durability_DURABILITY_NONE)
-				s.until("the agent to follow the policy", func() error { return s.waits("0") })
-				source, _ := semi(s.fl)
+				s.waitFor("the agent to apply the policy", func() error { return s.checkSemiSyncSource("0") })
+				source, _ := semiSyncPrefixes(s.fl)
 				s.sql(a, "SET GLOBAL "+source+"enabled=1")
 			},
 			after: func(s *shard) {
-				s.must(s.waits("0"))
+				s.must(s.checkSemiSyncSource("0"))
 				s.setDurability(topov1.Durability_DURABILITY_SEMI_SYNC)
-				s.until("the agent to follow the policy", func() error { return s.waits("1") })
+				s.waitFor("the agent to apply the policy", func() error { return s.checkSemiSyncSource("1") })
 			}},
 	}
 }
 
-// waits checks whether commits on the primary wait for acknowledgements.
-func (s *shard) waits(want string) error {
-	source, _ := semi(s.fl)
+// checkSemiSyncSource checks whether semi-sync is enabled on the primary.
+func (s *shard) checkSemiSyncSource(want string) error {
+	source, _ := semiSyncPrefixes(s.fl)
 	if got := s.value(a, "SELECT @@GLOBAL."+source+"enabled"); got != want {
-		return fmt.Errorf("commits wait: %s, want %s", got, want)
+		return fmt.Errorf("semi-sync source enabled: %s, want %s", got, want)
 	}
 	return nil
 }
 
-func replicaFlaws() []flaw {
-	return []flaw{
-		{name: "a replica takes writes", code: analysis.ReplicaWritable, cure: analysis.FenceTablet, tablet: b,
-			bring: func(s *shard) { s.sql(b, open(s.fl)...) },
-			after: func(s *shard) { s.perform(s.request(analysis.SetSource, "", b), workflowv1.State_STATE_DONE) }},
-		{name: "a replica has no source", code: analysis.ReplicationNotSet, cure: analysis.SetSource, tablet: b,
-			bring: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.fl.ForgetSource()) }},
-		{name: "a replica follows another", code: analysis.ReplicaWrongSource, cure: analysis.SetSource, tablet: b,
-			bring: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.source(c), s.fl.StartReplication()) }},
-		{name: "replication is stopped", code: analysis.ReplicaStopped, cure: analysis.StartReplication, tablet: b,
-			bring: func(s *shard) { s.sql(b, s.fl.StopReplication()) }},
-		{name: "the receiver is stopped", code: analysis.ReplicaStopped, cure: analysis.StartReplication, tablet: c,
-			bring: func(s *shard) { s.sql(c, s.fl.StopReceiver()) }},
-		{name: "the applier is stopped", code: analysis.ReplicaStopped, cure: analysis.StartReplication, tablet: c,
-			bring: func(s *shard) { s.sql(c, strings.Replace(s.fl.StopReceiver(), "IO_THREAD", "SQL_THREAD", 1)) }},
-		{name: "a replica does not acknowledge", code: analysis.ReplicaSemiSyncOff, cure: analysis.SetSemiSync, tablet: b,
-			bring: func(s *shard) {
-				_, replica := semi(s.fl)
+func replicaFaults() []fault {
+	return []fault{
+		{name: "a replica is writable", code: analysis.ReplicaWritable, action: analysis.FenceTablet, tablet: b,
+			inject: func(s *shard) { s.sql(b, writableSQL(s.fl)...) },
+			after:  func(s *shard) { s.runRepair(s.request(analysis.SetSource, "", b), workflowv1.State_STATE_DONE) }},
+		{name: "a replica has no source", code: analysis.ReplicationNotSet, action: analysis.SetSource, tablet: b,
+			inject: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.fl.ResetReplica()) }},
+		{name: "a replica has the wrong source", code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
+			inject: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.changeSourceSQL(c), s.fl.StartReplication()) }},
+		{name: "replication is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: b,
+			inject: func(s *shard) { s.sql(b, s.fl.StopReplication()) }},
+		{name: "the receiver is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c,
+			inject: func(s *shard) { s.sql(c, s.fl.StopReceiver()) }},
+		{name: "the applier is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c,
+			inject: func(s *shard) { s.sql(c, strings.Replace(s.fl.StopReceiver(), "IO_THREAD", "SQL_THREAD", 1)) }},
+		{name: "a replica does not acknowledge", code: analysis.ReplicaSemiSyncOff, action: analysis.SetSemiSync, tablet: b,
+			inject: func(s *shard) {
+				_, replica := semiSyncPrefixes(s.fl)
 				s.sql(b, "SET GLOBAL "+replica+"enabled=0", s.fl.StopReceiver(), s.fl.StartReceiver())
 			}},
-		{name: "a reader acknowledges", code: analysis.ReplicaSemiSyncOn, cure: analysis.SetSemiSync, tablet: c,
-			bring: func(s *shard) {
-				_, replica := semi(s.fl)
+		{name: "an rdonly tablet acknowledges", code: analysis.ReplicaSemiSyncOn, action: analysis.SetSemiSync, tablet: c,
+			inject: func(s *shard) {
+				_, replica := semiSyncPrefixes(s.fl)
 				s.sql(c, "SET GLOBAL "+replica+"enabled=1", s.fl.StopReceiver(), s.fl.StartReceiver())
 			}},
-		{name: "a former primary's type stayed", code: analysis.TypeMismatch, cure: analysis.SetType, tablet: b,
-			bring: func(s *shard) { s.must(s.setType(b, topov1.TabletType_TABLET_TYPE_PRIMARY)) }},
-		{name: "the primary's type did not come", code: analysis.TypeMismatch, cure: analysis.SetType, tablet: a,
-			bring: func(s *shard) { s.must(s.setType(a, topov1.TabletType_TABLET_TYPE_REPLICA)) }},
+		{name: "a replica has type primary", code: analysis.TypeMismatch, action: analysis.SetType, tablet: b,
+			inject: func(s *shard) { s.must(s.setType(b, topov1.TabletType_TABLET_TYPE_PRIMARY)) }},
+		{name: "the primary has type replica", code: analysis.TypeMismatch, action: analysis.SetType, tablet: a,
+			inject: func(s *shard) { s.must(s.setType(a, topov1.TabletType_TABLET_TYPE_REPLICA)) }},
 	}
 }
 
-// request asks for a repair in the shard's present term.
-func (s *shard) request(cure analysis.Recovery, cause analysis.Code, tablet string) run.Request {
+// request builds a repair request for the shard's current term.
+func (s *shard) request(action analysis.Recovery, cause analysis.Code, tablet string) run.Request {
 	s.t.Helper()
 	rec, _, err := s.topo.Shard(s.t.Context(), keyspace, name)
 	s.must(err)
@@ -134,13 +134,13 @@ func (s *shard) request(cure analysis.Recovery, cause analysis.Code, tablet stri
 	if cause != "" {
 		spec.Cause = proto.String(string(cause))
 	}
-	return run.Request{ID: keyspace + ".repair", Kind: string(cure), Title: "a test", Spec: spec, Claims: []string{"recovery " + keyspace + "/" + name}, By: "test"}
+	return run.Request{ID: keyspace + ".repair", Kind: string(action), Title: "a test", Spec: spec, Claims: []string{"recovery " + keyspace + "/" + name}, By: "test"}
 }
 
-// perform runs a repair to its end.
-func (s *shard) perform(req run.Request, want workflowv1.State, fence ...func(context.Context, *topov1.Tablet) (bool, error)) *workflowv1.Workflow {
+// runRepair runs a repair workflow to completion.
+func (s *shard) runRepair(req run.Request, want workflowv1.State, fence ...func(context.Context, *topov1.Tablet) (bool, error)) *workflowv1.Workflow {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), waitTime)
+	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	deps := repair.Deps{Topo: s.topo, Agents: s.dialer, Name: "test", Release: version.Version}
 	for _, f := range fence {
@@ -153,64 +153,64 @@ func (s *shard) perform(req run.Request, want workflowv1.State, fence ...func(co
 	defer func() { cancel(); <-done }()
 	_, err = r.Begin(ctx, req)
 	s.must(err)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	s.must(err)
 	if w.GetState() != want {
-		s.t.Errorf("%s is %s: %s", req.Kind, workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+		s.t.Errorf("%s is %s: %s", req.Kind, workflow.StateName(w.GetState()), w.GetOperation().GetError())
 	}
 	return w
 }
 
-// TestRepairs brings about each flaw and has it mended, one after the other, with rows written in between.
+// TestRepairs injects and repairs each fault in turn, and writes rows in between.
 func TestRepairs(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s := newShard(t, family)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			s := newShard(t, flavorKind)
 			s.sql(a, "CREATE TABLE shop.t (id INT AUTO_INCREMENT PRIMARY KEY)")
-			for _, f := range append(primaryFlaws(), replicaFlaws()...) {
-				t.Run(f.name, func(t *testing.T) { s.in(t).mend(f) })
+			for _, f := range append(primaryFaults(), replicaFaults()...) {
+				t.Run(f.name, func(t *testing.T) { s.forSubtest(t).injectAndRepair(f) })
 			}
-			t.Run("several flaws of one tablet", func(t *testing.T) { s.in(t).several() })
-			t.Run("calls that contradict the reign", func(t *testing.T) { s.in(t).contradicts() })
-			t.Run("a primary that missed its end", func(t *testing.T) { s.in(t).cutOff() })
-			t.Run("a server whose agent is dead", func(t *testing.T) { s.in(t).fenceAlone() })
+			t.Run("several faults on one tablet", func(t *testing.T) { s.forSubtest(t).repairMultipleFaults() })
+			t.Run("requests that conflict with the tablet's role", func(t *testing.T) { s.forSubtest(t).checkInvalidRequests() })
+			t.Run("stale primary", func(t *testing.T) { s.forSubtest(t).repairStalePrimary() })
+			t.Run("a server whose agent is dead", func(t *testing.T) { s.forSubtest(t).fenceWithoutAgent() })
 		})
 	}
 }
 
-// in is the shard of a subtest.
-func (s *shard) in(t *testing.T) *shard {
+// forSubtest returns a copy of the shard bound to a subtest.
+func (s *shard) forSubtest(t *testing.T) *shard {
 	sub := *s
 	sub.t = t
 	return &sub
 }
 
-func (s *shard) mend(f flaw) {
-	f.bring(s)
-	brought := time.Now()
-	s.until("the finding", func() error {
-		err := s.found(f)
-		// An agent that still was at what the last flaw has changed may have mended this one too, before anybody looked.
-		if err != nil && time.Since(brought) > bringAgain {
-			f.bring(s)
-			brought = time.Now()
+func (s *shard) injectAndRepair(f fault) {
+	f.inject(s)
+	injectedAt := time.Now()
+	s.waitFor("the finding", func() error {
+		err := s.checkDetected(f)
+		// An agent that was still reconciling after the previous fault may have fixed this one before it was detected.
+		if err != nil && time.Since(injectedAt) > reinjectDelay {
+			f.inject(s)
+			injectedAt = time.Now()
 		}
 		return err
 	})
-	w := s.perform(s.request(f.cure, f.code, f.tablet), workflowv1.State_STATE_DONE)
+	w := s.runRepair(s.request(f.action, f.code, f.tablet), workflowv1.State_STATE_DONE)
 	step := w.GetOperation().GetSteps()[0]
 	if parts := step.GetParts(); len(parts) < 2 || !strings.HasPrefix(parts[0].GetDetail(), string(f.code)) {
-		s.t.Errorf("it says to have done: %v", parts)
+		s.t.Errorf("the repair reports: %v", parts)
 	}
-	s.t.Logf("mended in %.2f s: %v", step.GetTook().AsDuration().Seconds(), step.GetParts())
+	s.t.Logf("repaired in %.2f s: %v", step.GetTook().AsDuration().Seconds(), step.GetParts())
 	if f.after != nil {
 		f.after(s)
 	}
-	s.until("a shard that is well", s.well)
+	s.waitFor("a healthy shard", s.checkHealthy)
 	s.sql(a, "INSERT INTO shop.t VALUES ()")
 	rows := s.value(a, "SELECT COUNT(*) FROM shop.t")
 	for _, alias := range []string{b, c} {
-		s.until("the rows on "+alias, func() error {
+		s.waitFor("the rows on "+alias, func() error {
 			if got := s.value(alias, "SELECT COUNT(*) FROM shop.t"); got != rows {
 				return fmt.Errorf("it has %s of %s rows", got, rows)
 			}
@@ -219,56 +219,56 @@ func (s *shard) mend(f flaw) {
 	}
 }
 
-// several brings about all that can be wrong with a replica, and mends what the table has first, again and again.
-func (s *shard) several() {
-	_, replica := semi(s.fl)
-	s.sql(b, s.fl.StopReplication(), s.fl.ForgetSource(), "SET GLOBAL "+replica+"enabled=0")
-	s.sql(b, open(s.fl)...)
+// repairMultipleFaults injects all replica faults at once and repeatedly repairs the finding with the highest priority.
+func (s *shard) repairMultipleFaults() {
+	_, replica := semiSyncPrefixes(s.fl)
+	s.sql(b, s.fl.StopReplication(), s.fl.ResetReplica(), "SET GLOBAL "+replica+"enabled=0")
+	s.sql(b, writableSQL(s.fl)...)
 	var order []analysis.Code
-	s.until("nothing to be repaired", func() error {
+	s.waitFor("nothing to be repaired", func() error {
 		list, err := s.findings()
 		if err != nil {
 			return err
 		}
 		for _, f := range list {
-			if f.Verdict == analysis.Repair {
+			if f.Status == analysis.Repair {
 				order = append(order, f.Code)
-				s.perform(s.request(f.Cure, f.Code, f.Tablet), workflowv1.State_STATE_DONE)
+				s.runRepair(s.request(f.Action, f.Code, f.Tablet), workflowv1.State_STATE_DONE)
 				return fmt.Errorf("%s was found", f.Code)
 			}
 		}
-		return s.well()
+		return s.checkHealthy()
 	})
-	// The first call also wakes the agent, which may be faster with the rest.
+	// The first RPC also wakes the agent, which may fix the remaining faults itself.
 	if len(order) == 0 || len(order) > 3 || order[0] != analysis.ReplicaWritable {
-		s.t.Errorf("mended in this order: %v", order)
+		s.t.Errorf("repaired in this order: %v", order)
 	}
 }
 
-// found says whether a flaw is found, and calls for its repair.
-func (s *shard) found(f flaw) error {
+// checkDetected returns nil if the fault is detected and calls for a repair.
+func (s *shard) checkDetected(f fault) error {
 	list, err := s.findings()
 	if err != nil {
 		return err
 	}
 	for _, g := range list {
-		if g.Code == f.code && g.Tablet == f.tablet && g.Verdict == analysis.Repair {
+		if g.Code == f.code && g.Tablet == f.tablet && g.Status == analysis.Repair {
 			return nil
 		}
 	}
 	return fmt.Errorf("the findings are %v", list)
 }
 
-// contradicts checks what agents refuse.
-func (s *shard) contradicts() {
+// checkInvalidRequests checks that agents reject semi-sync requests that conflict with their role or lack a term.
+func (s *shard) checkInvalidRequests() {
 	for what, req := range map[string]struct {
 		tablet string
 		req    *tabletv1.SetSemiSyncRequest
 	}{
-		"a replica lets commits wait": {b, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Source: proto.Bool(true)}},
-		"the primary acknowledges":    {a, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Replica: proto.Bool(true)}},
+		"source side on a replica":    {b, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Source: proto.Bool(true)}},
+		"replica side on the primary": {a, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Replica: proto.Bool(true)}},
 		"both sides at once":          {a, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Source: proto.Bool(true), Replica: proto.Bool(false)}},
-		"a call of no term":           {a, &tabletv1.SetSemiSyncRequest{Source: proto.Bool(false)}},
+		"no term":                     {a, &tabletv1.SetSemiSyncRequest{Source: proto.Bool(false)}},
 	} {
 		rec, _, err := s.topo.TabletByAlias(s.t.Context(), req.tablet)
 		s.must(err)
@@ -278,54 +278,53 @@ func (s *shard) contradicts() {
 	}
 }
 
-// cutOff lets a primary miss that another reigns: it is closed, because the others tell its agent so, but it goes on taking itself for the
-// primary, until it is told otherwise. When the topology is back it follows.
-func (s *shard) cutOff() {
-	s.tablets[a].store.away.Store(true)
+// repairStalePrimary partitions the primary from the topology and promotes another tablet. The old primary fences itself when its peers report the new term, but considers itself primary until it is repaired. Once the topology is reachable, it must be a normal replica.
+func (s *shard) repairStalePrimary() {
+	s.tablets[a].store.partitioned.Store(true)
 	s.must(s.topo.UpdateShard(s.t.Context(), keyspace, name, func(rec *topov1.Shard) error {
 		rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
 		return nil
 	}))
-	s.until("the finding", func() error {
+	s.waitFor("the finding", func() error {
 		if s.value(a, "SELECT @@GLOBAL.read_only") != "1" {
-			return fmt.Errorf("it is open to writes")
+			return fmt.Errorf("it is writable")
 		}
-		return s.found(flaw{code: analysis.StalePrimary, tablet: a})
+		return s.checkDetected(fault{code: analysis.StalePrimary, tablet: a})
 	})
-	s.perform(s.request(analysis.FenceTablet, analysis.StalePrimary, a), workflowv1.State_STATE_DONE)
+	s.runRepair(s.request(analysis.FenceTablet, analysis.StalePrimary, a), workflowv1.State_STATE_DONE)
 	if s.value(a, "SELECT @@GLOBAL.read_only") != "1" {
-		s.t.Error("it is open to writes")
+		s.t.Error("it is writable")
 	}
-	s.perform(s.request(analysis.SetSource, "", a), workflowv1.State_STATE_DONE)
-	s.tablets[a].store.away.Store(false)
-	s.until("its type to be found wrong", func() error { return s.found(flaw{code: analysis.TypeMismatch, tablet: a}) })
+	s.runRepair(s.request(analysis.SetSource, "", a), workflowv1.State_STATE_DONE)
+	s.tablets[a].store.partitioned.Store(false)
+	s.waitFor("the type mismatch to be detected", func() error { return s.checkDetected(fault{code: analysis.TypeMismatch, tablet: a}) })
 	for _, alias := range []string{a, b} {
-		s.perform(s.request(analysis.SetType, analysis.TypeMismatch, alias), workflowv1.State_STATE_DONE)
+		s.runRepair(s.request(analysis.SetType, analysis.TypeMismatch, alias), workflowv1.State_STATE_DONE)
 	}
-	s.until("a shard that is well", s.well)
+	s.waitFor("a healthy shard", s.checkHealthy)
 }
 
-// fenceAlone fences a server whose agent does not live: by another agent, and, when none of them lives, by the control node itself.
-func (s *shard) fenceAlone() {
+// fenceWithoutAgent fences a server whose agent is down. Another agent must do it, or the control node itself if all agents are down.
+func (s *shard) fenceWithoutAgent() {
 	s.tablets[c].stop()
-	here := false
-	fromHere := func(ctx context.Context, rec *topov1.Tablet) (bool, error) {
-		here = true
+	fencedByControl := false
+	fenceDirectly := func(ctx context.Context, rec *topov1.Tablet) (bool, error) {
+		fencedByControl = true
 		addr := net.JoinHostPort(rec.GetHost(), strconv.FormatUint(uint64(rec.GetMysqlPort()), 10))
 		return fence.Remote(ctx, addr, fence.Account{User: s.creds.DBA.User, Password: s.creds.DBA.Password}, []string{s.creds.App.User}, 0)
 	}
-	for _, alone := range []bool{false, true} {
-		if alone {
+	for _, allAgentsDown := range []bool{false, true} {
+		if allAgentsDown {
 			s.tablets[a].stop()
 			s.tablets[b].stop()
 		}
-		s.sql(c, open(s.fl)...)
-		s.perform(s.request(analysis.FenceTablet, analysis.ReplicaWritable, c), workflowv1.State_STATE_DONE, fromHere)
-		if here != alone {
-			s.t.Errorf("with all agents dead (%v) it was fenced from here: %v", alone, here)
+		s.sql(c, writableSQL(s.fl)...)
+		s.runRepair(s.request(analysis.FenceTablet, analysis.ReplicaWritable, c), workflowv1.State_STATE_DONE, fenceDirectly)
+		if fencedByControl != allAgentsDown {
+			s.t.Errorf("all agents down: %v, but fenced by the control node: %v", allAgentsDown, fencedByControl)
 		}
 		if s.value(c, "SELECT @@GLOBAL.read_only") != "1" {
-			s.t.Errorf("with all agents dead (%v) the server is open after it was fenced", alone)
+			s.t.Errorf("the server is writable after fencing (all agents down: %v)", allAgentsDown)
 		}
 	}
 }

@@ -1,7 +1,6 @@
-// Package repair brings about, on real servers with real agents, what repairs are for, and lets them mend it. The agents are told to
-// look after their servers only once an hour, so that it is the repair that mends and not they.
+// Package repair injects faults into real servers with real agents and checks that the repair workflows fix them. The agents reconcile only once an hour, so that they do not fix the faults themselves.
 //
-// It kills no server: that is what packages fault and reparent are about.
+// Server crashes are covered by packages fault and reparent.
 package repair
 
 import (
@@ -39,16 +38,16 @@ import (
 
 const (
 	keyspace, name = "shop", "0"
-	// a reigns first; b and c follow, b acknowledges.
+	// a is the initial primary. b and c are replicas, and only b sends semi-sync ACKs.
 	a, b, c = "zone1-101", "zone1-102", "zone1-103"
-	// waitTime bounds each wait for something that must happen at some time, commandTime what a server is asked.
-	waitTime    = 3 * time.Minute
-	commandTime = time.Minute
-	// bringAgain is how long a flaw has to be found before it is brought about once more.
-	bringAgain = 3 * time.Second
+	// waitTimeout limits each wait for a condition, and commandTimeout each request to a server.
+	waitTimeout    = 3 * time.Minute
+	commandTimeout = time.Minute
+	// reinjectDelay is how long to wait for a fault to be detected before injecting it again.
+	reinjectDelay = 3 * time.Second
 )
 
-// shard is three servers with agents in this process, over a topology in memory.
+// shard consists of three servers, their in-process agents and an in-memory topology.
 type shard struct {
 	t       *testing.T
 	store   *mem.Store
@@ -62,57 +61,57 @@ type shard struct {
 // tablet is a server with its agent.
 type tablet struct {
 	cfg   agent.Config
-	store *farStore
+	store *partitionableStore
 	stop  func()
 }
 
-// farStore is a topology that can be out of one tablet's reach.
-type farStore struct {
+// partitionableStore is a topology store that can be made unreachable for one tablet.
+type partitionableStore struct {
 	topo.Store
-	away atomic.Bool
+	partitioned atomic.Bool
 }
 
-var errAway = errors.New("the topology is away")
+var errPartitioned = errors.New("the topology is unreachable")
 
-func (f *farStore) Get(ctx context.Context, key string) (topo.KV, error) {
-	if f.away.Load() {
-		return topo.KV{}, errAway
+func (f *partitionableStore) Get(ctx context.Context, key string) (topo.KV, error) {
+	if f.partitioned.Load() {
+		return topo.KV{}, errPartitioned
 	}
 	return f.Store.Get(ctx, key)
 }
 
-func (f *farStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
-	if f.away.Load() {
-		return nil, 0, errAway
+func (f *partitionableStore) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
+	if f.partitioned.Load() {
+		return nil, 0, errPartitioned
 	}
 	return f.Store.List(ctx, prefix)
 }
 
-func (f *farStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+	if f.partitioned.Load() {
+		return 0, errPartitioned
 	}
 	return f.Store.Txn(ctx, cmps, ops)
 }
 
-func (f *farStore) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
+	if f.partitioned.Load() {
+		return 0, errPartitioned
 	}
 	return f.Store.Grant(ctx, ttl)
 }
 
-func (f *farStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	if f.away.Load() {
-		return 0, errAway
+func (f *partitionableStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
+	if f.partitioned.Load() {
+		return 0, errPartitioned
 	}
 	return f.Store.KeepAlive(ctx, id)
 }
 
-// Watch loses its connection at the first change that it must not hear of.
-func (f *farStore) Watch(ctx context.Context, prefix string, revision int64) (<-chan []topo.Event, error) {
-	if f.away.Load() {
-		return nil, errAway
+// Watch closes the channel at the first event that arrives during a partition.
+func (f *partitionableStore) Watch(ctx context.Context, prefix string, revision int64) (<-chan []topo.Event, error) {
+	if f.partitioned.Load() {
+		return nil, errPartitioned
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	in, err := f.Store.Watch(ctx, prefix, revision)
@@ -125,7 +124,7 @@ func (f *farStore) Watch(ctx context.Context, prefix string, revision int64) (<-
 		defer close(out)
 		defer cancel()
 		for events := range in {
-			if f.away.Load() {
+			if f.partitioned.Load() {
 				return
 			}
 			select {
@@ -138,7 +137,7 @@ func (f *farStore) Watch(ctx context.Context, prefix string, revision int64) (<-
 	return out, nil
 }
 
-func newShard(t *testing.T, family string) *shard {
+func newShard(t *testing.T, flavorKind string) *shard {
 	t.Helper()
 	s := &shard{t: t, store: mem.New(), creds: credentials.Generate(), dialer: fleet.NewDialer(), tablets: map[string]*tablet{}}
 	s.topo = topo.New(s.store).WithLogger(slog.New(slog.DiscardHandler))
@@ -150,13 +149,13 @@ func newShard(t *testing.T, family string) *shard {
 		cfg := agent.DefaultConfig()
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir, cfg.Credentials, cfg.Etcd = alias, keyspace, name, filepath.Join(dir, alias), file, []string{"in memory"}
 		cfg.Listen = "127.0.0.1:" + strconv.Itoa(servers.FreePort(t))
-		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, family), servers.FreePort(t), 32<<20
+		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, flavorKind), servers.FreePort(t), 32<<20
 		if alias == c {
 			cfg.Type = "rdonly"
 		}
-		// A heartbeat that nobody acknowledges any more would be a transaction of its own.
+		// A heartbeat that no replica receives would become an errant transaction.
 		cfg.HeartbeatInterval = time.Minute
-		tab := &tablet{cfg: cfg, store: &farStore{Store: s.store}}
+		tab := &tablet{cfg: cfg, store: &partitionableStore{Store: s.store}}
 		s.tablets[alias] = tab
 		s.start(tab)
 		t.Cleanup(func() {
@@ -168,28 +167,28 @@ func newShard(t *testing.T, family string) *shard {
 	}
 	s.must(s.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String(keyspace), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum()}))
 	s.must(s.topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: proto.String(keyspace), Name: proto.String(name), Serving: proto.Bool(true)}))
-	// A primary is chosen among servers that are there: an agent makes no empty one for a reign that has begun.
+	// Wait for the servers before naming a primary: an agent does not initialize an empty server for a term that has already started.
 	for _, alias := range []string{a, b, c} {
-		s.until("the server of "+alias, func() error { return s.answers(alias) })
+		s.waitFor("the server of "+alias, func() error { return s.checkResponding(alias) })
 	}
 	s.must(s.topo.UpdateShard(t.Context(), keyspace, name, func(rec *topov1.Shard) error {
 		rec.Term, rec.Primary = proto.Uint64(1), proto.String(a)
 		return nil
 	}))
 	s.must(s.setType(a, topov1.TabletType_TABLET_TYPE_PRIMARY))
-	s.until("a shard that is well", s.well)
-	// From here on the agents only look when they hear of something.
+	s.waitFor("a healthy shard", s.checkHealthy)
+	// From now on the agents reconcile only in response to events.
 	for _, tab := range s.tablets {
 		tab.stop()
-		tab.cfg.KeepInterval = time.Hour
+		tab.cfg.ReconcileInterval = time.Hour
 		s.start(tab)
 	}
-	s.until("a shard that is well after the agents' restart", s.well)
+	s.waitFor("a healthy shard after the agents' restart", s.checkHealthy)
 	return s
 }
 
-// answers says whether a tablet is registered and its server there.
-func (s *shard) answers(alias string) error {
+// checkResponding returns nil if the tablet is registered and its server responds.
+func (s *shard) checkResponding(alias string) error {
 	rec, _, err := s.topo.TabletByAlias(s.t.Context(), alias)
 	if err != nil {
 		return err
@@ -204,12 +203,12 @@ func (s *shard) answers(alias string) error {
 	return nil
 }
 
-// start runs a tablet's agent until its stop is called, which leaves the server alone.
+// start runs a tablet's agent until tab.stop is called. Stopping it leaves the server running.
 func (s *shard) start(tab *tablet) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() {
-		done <- agent.RunWith(ctx, tab.cfg, slog.New(slog.DiscardHandler), agent.Parts{Store: tab.store})
+		done <- agent.RunWith(ctx, tab.cfg, slog.New(slog.DiscardHandler), agent.Deps{Store: tab.store})
 	}()
 	stopped := false
 	tab.stop = func() {
@@ -241,9 +240,9 @@ func (s *shard) must(err error) {
 	}
 }
 
-func (s *shard) until(what string, cond func() error) {
+func (s *shard) waitFor(what string, cond func() error) {
 	s.t.Helper()
-	deadline := time.NewTimer(waitTime)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -260,10 +259,10 @@ func (s *shard) until(what string, cond func() error) {
 	}
 }
 
-// sql runs statements on a server as the administrator, whatever its agent does.
+// sql runs statements on a server with the DBA account, bypassing the agent.
 func (s *shard) sql(alias string, statements ...string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), commandTime)
+	ctx, cancel := context.WithTimeout(s.t.Context(), commandTimeout)
 	defer cancel()
 	conn := s.dial(ctx, alias)
 	defer conn.Close()
@@ -274,21 +273,21 @@ func (s *shard) sql(alias string, statements ...string) {
 	}
 }
 
-// dial waits until the administrator has logged in: a MySQL server that is being fenced ends all logins under way, whoever they are of.
+// dial retries until the DBA login succeeds. Fencing a MySQL server aborts all logins in progress, for any account.
 func (s *shard) dial(ctx context.Context, alias string) (conn *client.Conn) {
 	s.t.Helper()
 	addr := "127.0.0.1:" + strconv.Itoa(s.tablets[alias].cfg.ServerPort)
-	s.until("a login at "+alias, func() (err error) {
+	s.waitFor("a login at "+alias, func() (err error) {
 		conn, err = client.Dial(ctx, client.Config{Network: "tcp", Addr: addr, User: s.creds.DBA.User, Password: s.creds.DBA.Password})
 		return err
 	})
 	return conn
 }
 
-// value is the answer of a server to a query with one value.
+// value runs a query on a server and returns its single value.
 func (s *shard) value(alias, sql string) string {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), commandTime)
+	ctx, cancel := context.WithTimeout(s.t.Context(), commandTimeout)
 	defer cancel()
 	conn := s.dial(ctx, alias)
 	defer conn.Close()
@@ -306,10 +305,10 @@ func (s *shard) setDurability(d topov1.Durability) {
 	s.must(s.topo.UpdateKeyspace(s.t.Context(), keyspace, func(rec *topov1.Keyspace) error { rec.Durability = &d; return nil }))
 }
 
-// findings are what a control node would find, apart from what it cannot tell.
+// findings returns the findings that a control node would report, except unclear ones.
 func (s *shard) findings() ([]analysis.Finding, error) {
 	at := time.Now()
-	seen, err := survey.Surveyor{Topo: s.topo, Agents: s.dialer}.Look(s.t.Context(), keyspace, name)
+	state, err := survey.Refresher{Topo: s.topo, Agents: s.dialer}.Refresh(s.t.Context(), keyspace, name)
 	if err != nil {
 		return nil, err
 	}
@@ -318,20 +317,20 @@ func (s *shard) findings() ([]analysis.Finding, error) {
 		return nil, err
 	}
 	in := evidence.Input{
-		Observer: "test", Release: version.Version, Keyspace: seen.Keyspace, Shard: seen.Record, RecordsAt: at,
+		Observer: "test", Release: version.Version, Keyspace: state.Keyspace, Shard: state.Record, RecordsAt: at,
 		Lease: evidence.LeaseOf(lease, at), Reports: map[string]evidence.Observation{},
 	}
-	for _, alias := range slices.Sorted(maps.Keys(seen.Tablets)) {
-		t := seen.Tablets[alias]
+	for _, alias := range slices.Sorted(maps.Keys(state.Tablets)) {
+		t := state.Tablets[alias]
 		in.Tablets = append(in.Tablets, t.Record)
 		in.Reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: at, TriedAt: at}
 	}
-	list := analysis.Analyse(evidence.Build(in, time.Now()))
-	return slices.DeleteFunc(list, func(f analysis.Finding) bool { return f.Verdict == analysis.Unclear }), nil
+	list := analysis.Analyze(evidence.Build(in, time.Now()))
+	return slices.DeleteFunc(list, func(f analysis.Finding) bool { return f.Status == analysis.Unclear }), nil
 }
 
-// well says what is wrong with the shard that could be repaired.
-func (s *shard) well() error {
+// checkHealthy returns an error if the shard has a repairable problem.
+func (s *shard) checkHealthy() error {
 	for _, alias := range []string{a, b, c} {
 		if _, _, err := s.topo.TabletByAlias(s.t.Context(), alias); err != nil {
 			return err
@@ -342,18 +341,18 @@ func (s *shard) well() error {
 		return err
 	}
 	for _, f := range list {
-		if f.Cure != analysis.NoRecovery || f.Code == analysis.PrimaryFenced || f.Code == analysis.ReplicaServerDown {
+		if f.Action != analysis.NoRecovery || f.Code == analysis.PrimaryFenced || f.Code == analysis.ReplicaServerDown {
 			return fmt.Errorf("%s", f)
 		}
 	}
-	seen, err := survey.Surveyor{Topo: s.topo, Agents: s.dialer}.Look(s.t.Context(), keyspace, name)
+	state, err := survey.Refresher{Topo: s.topo, Agents: s.dialer}.Refresh(s.t.Context(), keyspace, name)
 	if err != nil {
 		return err
 	}
-	for alias, t := range seen.Tablets {
-		reigns := alias == seen.Record.GetPrimary()
-		if t.Status.GetServer().GetReadOnly() == reigns || !t.Status.GetServer().GetResponding() || !reigns && t.Status.GetReplication().GetReceiver() != "Yes" {
-			return fmt.Errorf("%s is not in its place: %v", alias, t.Status)
+	for alias, t := range state.Tablets {
+		isPrimary := alias == state.Record.GetPrimary()
+		if t.Status.GetServer().GetReadOnly() == isPrimary || !t.Status.GetServer().GetResponding() || !isPrimary && t.Status.GetReplication().GetReceiver() != "Yes" {
+			return fmt.Errorf("the state of %s does not match its role: %v", alias, t.Status)
 		}
 		if version := t.Status.GetServer().GetVersion(); s.fl == nil && version != "" {
 			if s.fl, _, err = flavor.Detect(version); err != nil {

@@ -1,4 +1,4 @@
-// Package reparent takes shards of real servers through their reigns by the control API, as an operator does.
+// Package reparent initializes and reparents shards of real servers through the control API, as an operator would.
 package reparent
 
 import (
@@ -36,7 +36,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// cluster is one shard of real servers with their agents and a control node in this process.
+// cluster is one shard of real servers. Its agents and control node run in the test process.
 type cluster struct {
 	t       *testing.T
 	store   *mem.Store
@@ -55,10 +55,10 @@ type tablet struct {
 
 const a, b, c = "zone1-101", "zone1-102", "zone1-103"
 
-// waitTime bounds each wait for something that must happen at some time.
-const waitTime = 3 * time.Minute
+// waitTimeout limits each wait for a condition.
+const waitTimeout = 3 * time.Minute
 
-func start(t *testing.T, family string) *cluster {
+func start(t *testing.T, flavor string) *cluster {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	cl := &cluster{t: t, store: mem.New(), creds: credentials.Generate(), tablets: make(map[string]*tablet)}
@@ -66,18 +66,18 @@ func start(t *testing.T, family string) *cluster {
 	tp := topo.New(cl.store).WithLogger(log)
 	dialer := fleet.NewDialer()
 	t.Cleanup(dialer.Close)
-	watch := fleet.New(tp, dialer, log)
+	watch := fleet.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(context.Background())
-	watched := make(chan struct{})
-	go func() { defer close(watched); watch.Run(ctx) }()
-	t.Cleanup(func() { cancel(); <-watched })
+	watcherDone := make(chan struct{})
+	go func() { defer close(watcherDone); watch.Run(ctx) }()
+	t.Cleanup(func() { cancel(); <-watcherDone })
 	workflows, err := run.New(run.Config{Topo: tp, Owner: "test", Kinds: orch.Kinds(orch.Deps{Topo: tp, Agents: dialer}), Log: log})
 	if err != nil {
 		t.Fatal(err)
 	}
-	worked := make(chan struct{})
-	go func() { defer close(worked); workflows.Run(ctx) }()
-	t.Cleanup(func() { cancel(); <-worked })
+	runnerDone := make(chan struct{})
+	go func() { defer close(runnerDone); workflows.Run(ctx) }()
+	t.Cleanup(func() { cancel(); <-runnerDone })
 	srv := httptest.NewServer(control.New(control.Parts{Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: workflows}).Handler())
 	t.Cleanup(srv.Close)
 	cl.shards = controlv1connect.NewShardServiceClient(srv.Client(), srv.URL)
@@ -94,10 +94,10 @@ func start(t *testing.T, family string) *cluster {
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir = alias, "shop", "0", filepath.Join(dir, alias)
 		cfg.Credentials, cfg.Etcd = file, []string{"in memory"}
 		cfg.Listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(servers.FreePort(t)))
-		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, family), servers.FreePort(t), 32<<20
+		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, flavor), servers.FreePort(t), 32<<20
 		cl.tablets[alias] = &tablet{cfg: cfg}
 		cl.startAgent(alias)
-		t.Cleanup(func() { cl.lose(alias) })
+		t.Cleanup(func() { cl.killTablet(alias) })
 	}
 	return cl
 }
@@ -107,7 +107,7 @@ func (cl *cluster) startAgent(alias string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	tb.stop, tb.done = cancel, make(chan error, 1)
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	go func() { tb.done <- agent.RunWith(ctx, tb.cfg, log, agent.Parts{Store: cl.store}) }()
+	go func() { tb.done <- agent.RunWith(ctx, tb.cfg, log, agent.Deps{Store: cl.store}) }()
 }
 
 func (cl *cluster) stopAgent(alias string) {
@@ -136,7 +136,7 @@ func (cl *cluster) killServer(alias string) {
 	}
 }
 
-// exec runs a statement on a tablet's server as an application does.
+// exec runs a statement on a tablet's server with the application account.
 func (cl *cluster) exec(alias, sql string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -156,18 +156,18 @@ func (cl *cluster) dial(ctx context.Context, alias string, as credentials.Login,
 	})
 }
 
-// count is the number of rows on a tablet's server, as an application reads it.
+// count returns the row count on a tablet's server, read with the application account.
 func (cl *cluster) count(alias string) string {
-	return cl.ask(alias, cl.creds.App, "shop", "SELECT COUNT(*) FROM t")
+	return cl.queryValue(alias, cl.creds.App, "shop", "SELECT COUNT(*) FROM t")
 }
 
-// agentSessions is the number of sessions that a tablet's server has with its agent, which come over its socket.
+// agentSessions returns the number of agent sessions on a tablet's server. They use the Unix socket.
 func (cl *cluster) agentSessions(alias string) string {
-	return cl.ask(alias, cl.creds.DBA, "", "SELECT COUNT(*) FROM information_schema.processlist WHERE host = 'localhost' AND user = '"+cl.creds.DBA.User+"'")
+	return cl.queryValue(alias, cl.creds.DBA, "", "SELECT COUNT(*) FROM information_schema.processlist WHERE host = 'localhost' AND user = '"+cl.creds.DBA.User+"'")
 }
 
-// ask is the answer of a tablet's server to a query with one value, or why there is none.
-func (cl *cluster) ask(alias string, as credentials.Login, database, sql string) string {
+// queryValue returns the single value of a query on a tablet's server, or the error text.
+func (cl *cluster) queryValue(alias string, as credentials.Login, database, sql string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	conn, err := cl.dial(ctx, alias, as, database)
@@ -182,10 +182,10 @@ func (cl *cluster) ask(alias string, as credentials.Login, database, sql string)
 	return rows[0][0].String()
 }
 
-// await waits for a condition of real servers.
+// await polls until ok returns true and fails the test after waitTimeout.
 func (cl *cluster) await(what string, ok func() bool) {
 	cl.t.Helper()
-	ctx, cancel := context.WithTimeout(cl.t.Context(), waitTime)
+	ctx, cancel := context.WithTimeout(cl.t.Context(), waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -194,13 +194,13 @@ func (cl *cluster) await(what string, ok func() bool) {
 		case <-tick.C:
 		case <-ctx.Done():
 			resp, err := cl.cluster.GetStatus(context.Background(), connect.NewRequest(&controlv1.GetStatusRequest{}))
-			cl.t.Fatalf("never: %s\nstatus: %v, %v", what, resp, err)
+			cl.t.Fatalf("timed out waiting for %s\nstatus: %v, %v", what, resp, err)
 		}
 	}
 }
 
-// wellWith says whether the shard is healthy under a primary, with n tablets.
-func (cl *cluster) wellWith(primary string, n int) bool {
+// isHealthy reports whether the shard is healthy and has the given primary and n tablets.
+func (cl *cluster) isHealthy(primary string, n int) bool {
 	resp, err := cl.cluster.GetStatus(cl.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
 	if err != nil || len(resp.Msg.GetKeyspaces()) != 1 || len(resp.Msg.GetKeyspaces()[0].GetShards()) != 1 {
 		return false
@@ -220,37 +220,37 @@ func (cl *cluster) report(what string, began time.Time, steps []*controlv1.Step,
 	cl.t.Logf("%s took %v", what, time.Since(began).Round(time.Millisecond))
 }
 
-func TestReigns(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			cl := start(t, family)
+func TestInitAndReparent(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			cl := start(t, flavor)
 			ctx := t.Context()
 			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
-			cl.first()
+			cl.initShard()
 			if err := cl.exec(a, "INSERT INTO t VALUES (1), (2), (3)"); err != nil {
 				t.Fatal(err)
 			}
 			cl.planned(a, b)
 			cl.emergency(b, c)
-			// The lost tablet comes back and follows.
+			// The lost tablet returns as a replica.
 			cl.startAgent(b)
-			cl.await("the return of the lost tablet", func() bool { return cl.wellWith(c, 3) })
+			cl.await("the return of the lost tablet", func() bool { return cl.isHealthy(c, 3) })
 			cl.await("all rows on all servers", func() bool { return cl.count(a) == "5" && cl.count(b) == "5" && cl.count(c) == "5" })
-			cl.catchesUp(c, a, b)
+			cl.emergencyWithCatchUp(c, a, b)
 		})
 	}
 }
 
-// first initialises the shard as soon as all servers answer, and makes a table.
-func (cl *cluster) first() {
+// initShard initializes the shard once all servers respond, and creates a table.
+func (cl *cluster) initShard() {
 	cl.t.Helper()
 	ctx, began := cl.t.Context(), time.Now()
 	var steps []*controlv1.Step
 	var last error
-	cl.await("the first reign", func() bool {
+	cl.await("shard initialization", func() bool {
 		resp, err := cl.shards.InitShard(ctx, connect.NewRequest(&controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
 		if last = err; err != nil {
 			return false
@@ -258,8 +258,8 @@ func (cl *cluster) first() {
 		steps = resp.Msg.GetSteps()
 		return true
 	})
-	cl.report("first reign", began, steps, last)
-	cl.await("a healthy shard", func() bool { return cl.wellWith(a, 3) })
+	cl.report("shard initialization", began, steps, last)
+	cl.await("a healthy shard", func() bool { return cl.isHealthy(a, 3) })
 	resp, err := cl.schema.ApplySchema(ctx, connect.NewRequest(&controlv1.ApplySchemaRequest{
 		Keyspace: proto.String("shop"), Sql: proto.String("CREATE TABLE t (id INT PRIMARY KEY)"),
 	}))
@@ -283,16 +283,16 @@ func (cl *cluster) planned(from, to string) {
 		cl.t.Errorf("a write on the new primary: %v", err)
 	}
 	if err := cl.exec(from, "INSERT INTO t VALUES (99)"); err == nil {
-		cl.t.Error("the old primary takes a write")
+		cl.t.Error("the old primary accepted a write")
 	}
-	cl.await("a healthy shard", func() bool { return cl.wellWith(to, 3) })
+	cl.await("a healthy shard", func() bool { return cl.isHealthy(to, 3) })
 }
 
-// emergency loses the primary's whole host and replaces it.
+// emergency stops the primary's agent, kills its server and runs an emergency reparent.
 func (cl *cluster) emergency(lost, to string) {
 	cl.t.Helper()
 	cl.stopAgent(lost)
-	// A heartbeat that its server is just writing down would be a transaction of its own, which nobody else has.
+	// A heartbeat that is being committed during the kill would become an errant transaction.
 	cl.await("the end of the agent's sessions", func() bool { return cl.agentSessions(lost) == "0" })
 	cl.killServer(lost)
 	began := time.Now()
@@ -312,41 +312,41 @@ func (cl *cluster) emergency(lost, to string) {
 	}
 }
 
-// catchesUp loses a primary whose last transaction only a tablet has that may not reign: the new one fetches it from there.
-func (cl *cluster) catchesUp(lost, to, ahead string) {
+// emergencyWithCatchUp kills a primary whose last transaction reached only an rdonly tablet. The new primary must fetch it from that tablet.
+func (cl *cluster) emergencyWithCatchUp(lost, to, ahead string) {
 	cl.t.Helper()
 	ctx := cl.t.Context()
-	cl.retype(ahead, topov1.TabletType_TABLET_TYPE_RDONLY)
+	cl.setType(ahead, topov1.TabletType_TABLET_TYPE_RDONLY)
 	cl.stopReceiver(to, 3)
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
-		_ = cl.exec(lost, "INSERT INTO t VALUES (6)") // nobody acknowledges it
+		_ = cl.exec(lost, "INSERT INTO t VALUES (6)") // never gets a semi-sync ACK
 	}()
 	cl.await("the last row on "+ahead, func() bool { return cl.count(ahead) == "6" })
-	cl.lose(lost)
+	cl.killTablet(lost)
 	<-written
 	resp, err := cl.shards.ReparentEmergency(ctx, connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
 	if err != nil {
 		cl.t.Fatal(err)
 	}
-	cl.report("emergency reparent with a detour", time.Now(), resp.Msg.GetSteps(), nil)
+	cl.report("emergency reparent with a temporary source", time.Now(), resp.Msg.GetSteps(), nil)
 	if got := cl.count(to); resp.Msg.GetShard().GetPrimary() != to || got != "6" {
-		cl.t.Errorf("%s reigns and has %s rows, want %s and 6", resp.Msg.GetShard().GetPrimary(), got, to)
+		cl.t.Errorf("%s is primary with %s rows, want %s with 6", resp.Msg.GetShard().GetPrimary(), got, to)
 	}
 }
 
-// TestLockedSuccessor: a new primary that somebody's lock keeps from applying what it alone has acknowledged is not replaced by one that lacks it.
-func TestLockedSuccessor(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestBlockedNewPrimaryIsNotReplaced uses a table lock to keep a new primary from applying a transaction that only it acknowledged. It must not be replaced by a tablet that lacks the transaction.
+func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			cl, ctx := start(t, family), t.Context()
+			cl, ctx := start(t, flavor), t.Context()
 			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
-			cl.first()
+			cl.initShard()
 			cl.await("the table", func() bool { return cl.count(b) == "0" })
 			lock, err := cl.dial(ctx, b, cl.creds.DBA, "shop")
 			if err != nil {
@@ -364,119 +364,118 @@ func TestLockedSuccessor(t *testing.T) {
 			if err := cl.exec(a, "INSERT INTO t VALUES (2)"); err != nil {
 				t.Fatal(err)
 			}
-			cl.lose(a)
-			if err := cl.replace(); err == nil || !strings.Contains(err.Error(), "waits for a lock") {
-				t.Fatalf("the reparent ends with %v", err)
+			cl.killTablet(a)
+			if err := cl.tryEmergency(); err == nil || !strings.Contains(err.Error(), "waits for a lock") {
+				t.Fatalf("the reparent returned %v", err)
 			}
-			if err := cl.replace(); err == nil || !strings.Contains(err.Error(), "taken back") {
-				t.Fatalf("the next one ends with %v; %s has %s of 2 rows", err, c, cl.count(c))
+			if err := cl.tryEmergency(); err == nil || !strings.Contains(err.Error(), "taken back") {
+				t.Fatalf("the second reparent returned %v; %s has %s of 2 rows", err, c, cl.count(c))
 			}
-			cl.await("the status to say what is in the way", func() bool {
+			cl.await("the status to report the lock wait", func() bool {
 				resp, err := cl.cluster.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
 				return err == nil && strings.Contains(resp.Msg.String(), "waits for a lock")
 			})
 			lock.Close()
-			cl.await("the new primary to take writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil })
+			cl.await("the new primary to accept writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil })
 			cl.await("all rows", func() bool { return cl.count(b) == "3" && cl.count(c) == "3" })
 		})
 	}
 }
 
-// TestEmptyFormerPrimary: a new primary that is lost before anybody has fetched what it was chosen for is not replaced by the former one, which has lost that.
+// TestEmptyFormerPrimary kills a new primary before any replica has reached its promotion position. The former primary, which has lost its data, must not replace it.
 func TestEmptyFormerPrimary(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			cl, ctx := start(t, family), t.Context()
+			cl, ctx := start(t, flavor), t.Context()
 			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{
 				Name: proto.String("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 			}))
 			if err != nil {
 				t.Fatal(err)
 			}
-			cl.first()
-			cl.lose(c)
-			cl.retype(c, topov1.TabletType_TABLET_TYPE_SPARE)
+			cl.initShard()
+			cl.killTablet(c)
+			cl.setType(c, topov1.TabletType_TABLET_TYPE_SPARE)
 			if err := cl.exec(a, "INSERT INTO t VALUES (1)"); err != nil {
 				t.Fatal(err)
 			}
-			cl.lose(a)
-			if err := cl.replace(); err != nil {
+			cl.killTablet(a)
+			if err := cl.tryEmergency(); err != nil {
 				t.Fatal(err)
 			}
-			cl.lose(b)
+			cl.killTablet(b)
 			if err := os.RemoveAll(cl.tablets[a].cfg.Dir); err != nil {
 				t.Fatal(err)
 			}
 			cl.startAgent(a)
-			cl.await("an empty server", func() bool { return cl.ask(a, cl.creds.DBA, "", "SELECT 1") == "1" })
-			cl.await("a refusal for what it lacks", func() bool {
-				err := cl.replace()
+			cl.await("an empty server", func() bool { return cl.queryValue(a, cl.creds.DBA, "", "SELECT 1") == "1" })
+			cl.await("the failover to be refused because of missing transactions", func() bool {
+				err := cl.tryEmergency()
 				if err == nil {
-					t.Fatalf("%s reigns, and counts rows: %s", a, cl.count(a))
+					t.Fatalf("%s became primary; row count: %s", a, cl.count(a))
 				}
-				t.Log(err) // until its agent has set it up it says nothing
+				t.Log(err) // it reports no position until its agent has bootstrapped it
 				return strings.Contains(err.Error(), "Bring "+b+" back")
 			})
 			cl.startAgent(b)
 			cl.await("the row on both", func() bool { return cl.count(b) == "1" && cl.count(a) == "1" })
-			cl.await("the primary to take writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (2)") == nil })
+			cl.await("the primary to accept writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (2)") == nil })
 		})
 	}
 }
 
-// TestOwnTransactions: a former primary that has lost transactions of its own gets them back, though servers leave out what carries their id. It is of a type that
-// does not acknowledge, since MariaDB makes an exception for those that do.
-func TestOwnTransactions(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+// TestFormerPrimaryRefetchesOwnTransactions checks that a former primary recovers lost transactions that it originated, although replicas skip events with their own server_id. The tablet is rdonly, because MariaDB exempts semi-sync replicas from that rule.
+func TestFormerPrimaryRefetchesOwnTransactions(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			cl, ctx := start(t, family), t.Context()
+			cl, ctx := start(t, flavor), t.Context()
 			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			must(t, err)
-			cl.first()
-			id := func() string { return cl.ask(a, cl.creds.DBA, "", "SELECT @@GLOBAL.server_id") }
-			has := func(rows string) {
+			cl.initShard()
+			id := func() string { return cl.queryValue(a, cl.creds.DBA, "", "SELECT @@GLOBAL.server_id") }
+			waitRows := func(rows string) {
 				t.Helper()
-				cl.await(rows+" rows on the former primary", func() bool { return cl.count(a) == rows && cl.wellWith(b, 3) })
+				cl.await(rows+" rows on the former primary", func() bool { return cl.count(a) == rows && cl.isHealthy(b, 3) })
 			}
 			data, old := filepath.Join(cl.tablets[a].cfg.Dir, "server", "data"), filepath.Join(servers.TempDir(t), "old")
-			cl.lose(a)
+			cl.killTablet(a)
 			must(t, os.CopyFS(old, os.DirFS(data)))
 			cl.startAgent(a)
 			cl.await("a write", func() bool { return cl.exec(a, "REPLACE INTO t VALUES (1)") == nil })
-			cl.await("a healthy shard", func() bool { return cl.wellWith(a, 3) })
+			cl.await("a healthy shard", func() bool { return cl.isHealthy(a, 3) })
 			cl.planned(a, b)
-			has("2")
+			waitRows("2")
 			cl.killServer(a)
-			has("2")
+			waitRows("2")
 			if got := id(); got != "101" {
-				t.Errorf("it has lost nothing, and its id is %s", got)
+				t.Errorf("server_id changed to %s although no data was lost", got)
 			}
 
-			t.Log("its data are those of an earlier time")
-			cl.lose(a)
-			cl.retype(a, topov1.TabletType_TABLET_TYPE_RDONLY)
+			t.Log("its data directory is restored from an older copy")
+			cl.killTablet(a)
+			cl.setType(a, topov1.TabletType_TABLET_TYPE_RDONLY)
 			must(t, errors.Join(os.RemoveAll(data), os.Rename(old, data)))
 			cl.startAgent(a)
-			has("2")
-			drawn := id()
-			cl.lose(a)
+			waitRows("2")
+			newID := id()
+			cl.killTablet(a)
 			cl.startAgent(a)
-			has("2")
-			if got := id(); got != drawn || got == "101" {
-				t.Errorf("its id was %s, and is %s after a restart", drawn, got)
+			waitRows("2")
+			if got := id(); got != newID || got == "101" {
+				t.Errorf("server_id was %s and is %s after a restart", newID, got)
 			}
 
 			t.Log("it has a new disk")
-			cl.lose(a)
+			cl.killTablet(a)
 			must(t, os.RemoveAll(cl.tablets[a].cfg.Dir))
 			cl.startAgent(a)
-			has("2")
+			waitRows("2")
 
-			t.Log("it reigns again, and writes under its present id")
-			cl.retype(a, topov1.TabletType_TABLET_TYPE_REPLICA)
-			cl.await("the hand-over", func() bool { // its receiver connects anew, to acknowledge
+			t.Log("it becomes primary again and writes with its new server_id")
+			cl.setType(a, topov1.TabletType_TABLET_TYPE_REPLICA)
+			cl.await("the planned reparent", func() bool { // its receiver must first reconnect with semi-sync
 				_, err := cl.shards.ReparentPlanned(ctx, connect.NewRequest(&controlv1.ReparentPlannedRequest{
 					Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String(a),
 				}))
@@ -484,8 +483,8 @@ func TestOwnTransactions(t *testing.T) {
 			})
 			must(t, cl.exec(a, "INSERT INTO t VALUES (5)"))
 			cl.await("all rows", func() bool { return cl.count(b) == "3" && cl.count(c) == "3" })
-			if state := cl.ask(b, cl.creds.DBA, "", "SELECT @@GLOBAL.gtid_binlog_pos"); family == servers.MariaDB && !strings.HasPrefix(state, "0-"+id()+"-") {
-				t.Errorf("its id is %s, and its last transaction %s", id(), state)
+			if state := cl.queryValue(b, cl.creds.DBA, "", "SELECT @@GLOBAL.gtid_binlog_pos"); flavor == servers.MariaDB && !strings.HasPrefix(state, "0-"+id()+"-") {
+				t.Errorf("server_id is %s, but the last GTID is %s", id(), state)
 			}
 		})
 	}
@@ -498,8 +497,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// retype gives a tablet's record another type.
-func (cl *cluster) retype(alias string, to topov1.TabletType) {
+// setType changes the type in a tablet's record.
+func (cl *cluster) setType(alias string, to topov1.TabletType) {
 	cl.t.Helper()
 	must(cl.t, topo.New(cl.store).UpdateTablet(cl.t.Context(), alias, func(rec *topov1.Tablet) error {
 		rec.Type = &to
@@ -507,20 +506,20 @@ func (cl *cluster) retype(alias string, to topov1.TabletType) {
 	}))
 }
 
-// lose ends a tablet's agent and kills its server.
-func (cl *cluster) lose(alias string) {
+// killTablet stops a tablet's agent and kills its server.
+func (cl *cluster) killTablet(alias string) {
 	cl.t.Helper()
 	cl.stopAgent(alias)
 	cl.killServer(alias)
 }
 
-// replace asks for an emergency reparent to whoever is best.
-func (cl *cluster) replace() error {
+// tryEmergency requests an emergency reparent to the best candidate.
+func (cl *cluster) tryEmergency() error {
 	_, err := cl.shards.ReparentEmergency(cl.t.Context(), connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
 	return err
 }
 
-// stopReceiver lets a replica receive nothing more in a term.
+// stopReceiver stops a replica's receiver for the rest of the given term.
 func (cl *cluster) stopReceiver(alias string, term uint64) {
 	cl.t.Helper()
 	dialer := fleet.NewDialer()

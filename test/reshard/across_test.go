@@ -17,38 +17,37 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// TestAcross: while clients move rows from one shard to another, each row in one transaction, the shards are merged and parted again. Each switch succeeds at once, and all that a client is told
-// is to run its transaction again.
-func TestAcross(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := &bed{t: t, Cluster: cluster.Start(t, cluster.Options{Family: family, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=1"}})}
-			b.db = b.DB("shop")
-			b.Pelorus("schema", "apply", "shop", "--sql", itemDDL)
-			b.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
-			b.WaitFor("the table at the gateway", func() error {
-				_, err := b.db.Exec("DELETE FROM item WHERE id = 1")
+// TestSwitchWithCrossShardTransactions merges two shards and reverses the merge while clients move rows between shards, one transaction per row. Each switch must succeed on the first attempt, and clients may see only retryable errors.
+func TestSwitchWithCrossShardTransactions(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=1"}})}
+			fx.db = fx.DB("shop")
+			fx.Pelorus("schema", "apply", "shop", "--sql", itemDDL)
+			fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
+			fx.WaitFor("the table at the gateway", func() error {
+				_, err := fx.db.Exec("DELETE FROM item WHERE id = 1")
 				return err
 			})
-			b.Pelorus("local", "add-shards", "shop", "-", "--replicas=1", "--dir", b.Dir)
+			fx.Pelorus("local", "add-shards", "shop", "-", "--replicas=1", "--dir", fx.Dir)
 			ctx, stop := context.WithCancel(t.Context())
-			movers := make([]*mover, 8)
+			movers := make([]*rowMover, 8)
 			var work sync.WaitGroup
 			for i := range movers {
-				movers[i] = newMover(t, b.db, i, len(movers))
+				movers[i] = newRowMover(t, fx.db, i, len(movers))
 				work.Go(func() { movers[i].run(ctx) })
 			}
-			b.Pelorus("reshard", "create", "shop.merge", "--source-shards=-80,80-", "--target-shards=-", "--wait")
+			fx.Pelorus("reshard", "create", "shop.merge", "--source-shards=-80,80-", "--target-shards=-", "--wait")
 			for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic"} {
-				before := total(movers)
-				b.PelorusWithin(moveTime, "reshard", verb, "shop.merge", "--wait")
-				b.WaitFor("rows to be moved after "+verb, func() error {
-					if now := total(movers); now.moved < before.moved+100 {
+				before := totalStats(movers)
+				fx.PelorusWithin(moveTimeout, "reshard", verb, "shop.merge", "--wait")
+				fx.WaitFor("rows to be moved after "+verb, func() error {
+					if now := totalStats(movers); now.moved < before.moved+100 {
 						return fmt.Errorf("%d", now.moved-before.moved)
 					}
 					return nil
 				})
-				t.Logf("%s: %d transactions were run again", verb, total(movers).again-before.again)
+				t.Logf("%s: %d transactions were retried", verb, totalStats(movers).retried-before.retried)
 			}
 			stop()
 			work.Wait()
@@ -56,12 +55,12 @@ func TestAcross(t *testing.T) {
 			for _, m := range movers {
 				want = append(want, m.ids...)
 				for _, err := range m.errors {
-					t.Errorf("a client was told: %v", err)
+					t.Errorf("client error: %v", err)
 				}
 			}
 			slices.Sort(want)
 			var got []uint64
-			rows, err := b.db.Query("SELECT id FROM item ORDER BY id")
+			rows, err := fx.db.Query("SELECT id FROM item ORDER BY id")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -76,42 +75,42 @@ func TestAcross(t *testing.T) {
 			if err := rows.Err(); err != nil || !slices.Equal(got, want) {
 				t.Errorf("%d rows, want %d (%v): %v\nwant %v", len(got), len(want), err, got, want)
 			}
-			if _, err := b.Try("workflow", "doctor"); err != nil {
-				b.WaitFor("nothing is left behind", func() error { _, err := b.Try("workflow", "doctor"); return err })
+			if _, err := fx.Try("workflow", "doctor"); err != nil {
+				fx.WaitFor("no orphans", func() error { _, err := fx.Try("workflow", "doctor"); return err })
 			}
 		})
 	}
 }
 
-// mover gives its rows new keys, and so other shards.
-type mover struct {
-	db       *sql.DB
-	at, step uint64
-	random   *rand.Rand
+// rowMover assigns new keys to its rows, which moves them between shards.
+type rowMover struct {
+	db           *sql.DB
+	offset, step uint64
+	random       *rand.Rand
 
 	mu     sync.Mutex
 	ids    []uint64
-	done   tally
+	stats  moveStats
 	errors []error
 }
 
-// tally counts transactions: those that moved a row, and those that had to be run again.
-type tally struct{ moved, again int }
+// moveStats counts the transactions that moved a row and those that had to be retried.
+type moveStats struct{ moved, retried int }
 
-func total(movers []*mover) tally {
-	var out tally
+func totalStats(movers []*rowMover) moveStats {
+	var out moveStats
 	for _, m := range movers {
 		m.mu.Lock()
-		out.moved, out.again = out.moved+m.done.moved, out.again+m.done.again
+		out.moved, out.retried = out.moved+m.stats.moved, out.retried+m.stats.retried
 		m.mu.Unlock()
 	}
 	return out
 }
 
-func newMover(t *testing.T, db *sql.DB, at, step int) *mover {
-	m := &mover{db: db, at: uint64(at), step: uint64(step), random: rand.New(rand.NewPCG(uint64(at), 0))}
+func newRowMover(t *testing.T, db *sql.DB, offset, step int) *rowMover {
+	m := &rowMover{db: db, offset: uint64(offset), step: uint64(step), random: rand.New(rand.NewPCG(uint64(offset), 0))}
 	for range 20 {
-		id := m.free()
+		id := m.unusedID()
 		if _, err := db.Exec("INSERT INTO item VALUES (?, 'moving', 0, '')", id); err != nil {
 			t.Fatal(err)
 		}
@@ -120,40 +119,40 @@ func newMover(t *testing.T, db *sql.DB, at, step int) *mover {
 	return m
 }
 
-// free is an id that no row has.
-func (m *mover) free() uint64 {
+// unusedID returns an ID that no row has.
+func (m *rowMover) unusedID() uint64 {
 	for {
-		if id := m.random.Uint64N(1_000_000)*m.step + m.at; !slices.Contains(m.ids, id) {
+		if id := m.random.Uint64N(1_000_000)*m.step + m.offset; !slices.Contains(m.ids, id) {
 			return id
 		}
 	}
 }
 
-func (m *mover) run(ctx context.Context) {
+func (m *rowMover) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		i, to := m.random.IntN(len(m.ids)), m.free()
+		i, to := m.random.IntN(len(m.ids)), m.unusedID()
 		err := m.move(m.ids[i], to)
 		var my *mysql.MySQLError
 		m.mu.Lock()
 		switch {
 		case err == nil:
 			m.ids[i] = to
-			m.done.moved++
+			m.stats.moved++
 		case errors.As(err, &my) && my.Number == 1213:
-			m.done.again++
+			m.stats.retried++
 		default:
 			m.errors = append(m.errors, err)
 		}
-		over := len(m.errors) >= 3
+		tooManyErrors := len(m.errors) >= 3
 		m.mu.Unlock()
-		if over {
+		if tooManyErrors {
 			return
 		}
 	}
 }
 
-// move does it in a transaction of its own, which ends whether or not the test does.
-func (m *mover) move(from, to uint64) error {
+// move changes a row's key in one transaction. The transaction finishes even if the test ends.
+func (m *rowMover) move(from, to uint64) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	tx, err := m.db.BeginTx(ctx, nil)

@@ -24,8 +24,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// left are the findings of the doctor, in words.
-func (w *world) left() string {
+// orphanReport returns the findings of `workflow doctor` as text.
+func (w *workflowEnv) orphanReport() string {
 	w.t.Helper()
 	found, unknown, err := leftovers.Find(context.Background(), moves.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream})
 	must(w.t, err)
@@ -36,21 +36,20 @@ func (w *world) left() string {
 	return strings.Join(append(out, unknown...), "\n")
 }
 
-// TestAway: a target whose machine is gone keeps a cancel waiting, until a person says that it is to go without it. What is left there is removed by its agent when it is back, and
-// until then the same can't be begun again.
-func TestAway(t *testing.T) {
-	for _, source := range []string{"shop", main} {
-		for _, family := range real.Families() {
-			t.Run(family+" "+source, func(t *testing.T) {
-				w := newWorld(t, family, source)
+// TestCancelWithUnreachableTarget checks that a cancel waits for an unreachable target until the operator forces it. The target's agent performs the pending cleanup when it returns. Until then, the same workflow cannot be created again.
+func TestCancelWithUnreachableTarget(t *testing.T) {
+	for _, source := range []string{"shop", mainKeyspace} {
+		for _, flavor := range real.Flavors() {
+			t.Run(flavor+" "+source, func(t *testing.T) {
+				w := newWorkflowEnv(t, flavor, source)
 				w.create()
-				w.stopAgent(high)
-				w.killServer(high)
-				w.node(func(ctx context.Context, r *run.Runner) {
-					_, err := r.Cancel(ctx, id, nil, "a test")
+				w.stopAgent(highShard)
+				w.killServer(highShard)
+				w.withRunner(func(ctx context.Context, r *run.Runner) {
+					_, err := r.Cancel(ctx, workflowID, nil, "a test")
 					must(t, err)
-					w.await("the cancel says who does not answer", func() error {
-						rec, _, err := w.topo.Workflow(ctx, id)
+					w.await("the cancel reports the unreachable shard", func() error {
+						rec, _, err := w.topo.Workflow(ctx, workflowID)
 						if err != nil {
 							return err
 						}
@@ -59,50 +58,50 @@ func TestAway(t *testing.T) {
 								return nil
 							}
 						}
-						return errors.New("it does not")
+						return errors.New("not reported yet")
 					})
-					_, err = r.Cancel(ctx, id, &reshardv1.CancelArgs{ForceUnreachable: proto.Bool(true)}, "a test")
-					w.rest(ctx, r, id, workflowv1.State_STATE_CANCELLED, err)
-					rec, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
+					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{ForceUnreachable: proto.Bool(true)}, "a test")
+					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
+					rec, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
 					if err == nil {
-						rec, err = r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_FAILED })
+						rec, err = r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_FAILED })
 					}
 					if err != nil || rec.GetState() != workflowv1.State_STATE_FAILED {
-						t.Errorf("it was begun again: %v, %v", rec, err)
+						t.Errorf("the workflow was created again: %v, %v", rec, err)
 					}
 				})
-				if left := w.left(); !strings.Contains(left, "shop/80- debt") {
-					t.Errorf("the doctor finds %q", left)
+				if report := w.orphanReport(); !strings.Contains(report, "shop/80- debt") {
+					t.Errorf("the doctor finds %q", report)
 				}
-				w.startAgent(high)
-				w.await("the agent removes what is left", func() error {
-					if left := w.left(); left != "" {
-						return fmt.Errorf("the doctor finds %s", left)
+				w.startAgent(highShard)
+				w.await("the agent finishes the pending cleanup", func() error {
+					if report := w.orphanReport(); report != "" {
+						return fmt.Errorf("the doctor finds %s", report)
 					}
 					return nil
 				})
-				if now := w.state(t); now != w.home {
-					t.Errorf("it is\n%s\nand was\n%s", now, w.home)
+				if now := w.state(t); now != w.initialState {
+					t.Errorf("state is\n%s\nwant\n%s", now, w.initialState)
 				}
 				w.create()
 				w.switchOver()
-				w.node(func(ctx context.Context, r *run.Runner) {
-					_, err := r.Operate(ctx, id, moves.Complete, &reshardv1.CompleteArgs{RemoveShards: proto.Bool(source == "shop")}, "", 0)
-					w.rest(ctx, r, id, workflowv1.State_STATE_DONE, err)
+				w.withRunner(func(ctx context.Context, r *run.Runner) {
+					_, err := r.Operate(ctx, workflowID, moves.Complete, &reshardv1.CompleteArgs{RemoveShards: proto.Bool(source == "shop")}, "", 0)
+					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 				})
-				if left := w.left(); left != "" {
-					t.Errorf("the doctor finds %s", left)
+				if report := w.orphanReport(); report != "" {
+					t.Errorf("the doctor finds %s", report)
 				}
 				if source == "shop" {
-					w.removed(one)
+					w.checkShardRemoved(sourceShard)
 				}
 			})
 		}
 	}
 }
 
-// removed wants nothing to be left of a shard in the topology, and its server to be down.
-func (w *world) removed(shard string) {
+// checkShardRemoved checks that a shard has no records in the topology and that its server is down.
+func (w *workflowEnv) checkShardRemoved(shard string) {
 	w.t.Helper()
 	ctx := context.Background()
 	if _, _, err := w.topo.Shard(ctx, w.keyspace(shard), shard); !errors.Is(err, topo.ErrNotFound) {
@@ -112,51 +111,51 @@ func (w *world) removed(shard string) {
 		w.t.Errorf("%s has the tablets %v (%v)", shard, tablets, err)
 	}
 	if err := w.sql(shard); err == nil {
-		w.t.Errorf("the server of %s runs", shard)
+		w.t.Errorf("the server of %s is still running", shard)
 	}
 }
 
-// TestGoneAfterSwap: the side that served is gone when the other one serves already. The switch waits for it until a person gives the way back up; then it can be made final.
-func TestGoneAfterSwap(t *testing.T) {
-	for i, family := range real.Families() {
-		source := []string{"shop", main}[i%2]
-		t.Run(family+" "+source, func(t *testing.T) {
-			w := newWorld(t, family, source)
+// TestSourceLostAfterCutover kills the source after the targets have started serving. The switch must wait until the operator gives up reverse replication. The workflow can then be completed.
+func TestSourceLostAfterCutover(t *testing.T) {
+	for i, flavor := range real.Flavors() {
+		source := []string{"shop", mainKeyspace}[i%2]
+		t.Run(flavor+" "+source, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, source)
 			w.create()
-			var gone sync.Once
-			w.nodeWith(func(p run.Point) error {
+			var killOnce sync.Once
+			w.withHookedRunner(func(p run.Point) error {
 				if p.Step == "turn streams" && p.At == run.BeforeDo {
-					gone.Do(func() { w.stopAgent(one); w.killServer(one) })
+					killOnce.Do(func() { w.stopAgent(sourceShard); w.killServer(sourceShard) })
 				}
 				return nil
 			}, func(ctx context.Context, r *run.Runner) {
-				service := resharding.Service{Rows: moves.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r}
-				turn := func(args *reshardv1.SwitchArgs) error {
-					_, err := service.SwitchTraffic(ctx, connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: proto.String(id), Args: args}))
+				service := resharding.ReshardService{Migrate: moves.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r}
+				switchTraffic := func(args *reshardv1.SwitchArgs) error {
+					_, err := service.SwitchTraffic(ctx, connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: proto.String(workflowID), Args: args}))
 					return err
 				}
-				must(t, turn(quick()))
-				w.await("the switch says what can be done", func() error {
-					rec, _, err := w.topo.Workflow(ctx, id)
+				must(t, switchTraffic(skipVerify()))
+				w.await("the switch suggests forcing it", func() error {
+					rec, _, err := w.topo.Workflow(ctx, workflowID)
 					if steps := rec.GetOperation().GetSteps(); err == nil && !strings.Contains(steps[len(steps)-1].GetLastError(), "--force-unreachable") {
-						err = errors.New("it does not")
+						err = errors.New("not reported yet")
 					}
 					return err
 				})
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, turn(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
-				_, err := r.Operate(ctx, id, moves.Reverse, quick(), "", 0)
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
-				rec, _, err := w.topo.Workflow(ctx, id)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
+				_, err := r.Operate(ctx, workflowID, moves.Reverse, skipVerify(), "", 0)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				rec, _, err := w.topo.Workflow(ctx, workflowID)
 				if err != nil || rec.GetStage() != moves.Switched || !strings.Contains(rec.GetOperation().GetError(), "no way back") {
-					t.Errorf("after the attempt to turn back it is %s: %s (%v)", rec.GetStage(), rec.GetOperation().GetError(), err)
+					t.Errorf("stage after the attempt to reverse traffic is %s: %s (%v)", rec.GetStage(), rec.GetOperation().GetError(), err)
 				}
-				_, err = r.Operate(ctx, id, moves.Complete, &reshardv1.CompleteArgs{ForceUnreachable: proto.Bool(true)}, "", 0)
-				w.rest(ctx, r, id, workflowv1.State_STATE_DONE, err)
+				_, err = r.Operate(ctx, workflowID, moves.Complete, &reshardv1.CompleteArgs{ForceUnreachable: proto.Bool(true)}, "", 0)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 			})
-			w.startAgent(one)
-			w.await("the agent removes what is left", func() error {
-				if left := w.left(); left != "" {
-					return errors.New(left)
+			w.startAgent(sourceShard)
+			w.await("the agent finishes the pending cleanup", func() error {
+				if report := w.orphanReport(); report != "" {
+					return errors.New(report)
 				}
 				return nil
 			})
@@ -164,29 +163,29 @@ func TestGoneAfterSwap(t *testing.T) {
 	}
 }
 
-// TestCancelAfterReads: a cancel after reads were turned leaves nobody reading from the targets, and with --keep-data tables that can be used.
+// TestCancelAfterReads cancels after read traffic was switched. No reads may go to the targets afterward, and --keep-data must leave usable tables.
 func TestCancelAfterReads(t *testing.T) {
-	for _, family := range real.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family, "shop")
+	for _, flavor := range real.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, "shop")
 			w.create()
-			w.node(func(ctx context.Context, r *run.Runner) {
-				_, err := r.Operate(ctx, id, moves.Switch, &reshardv1.SwitchArgs{Types: []string{"replica", "rdonly"}}, "", 0)
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
-				rec, _, err := w.topo.Shard(ctx, "shop", low)
+			w.withRunner(func(ctx context.Context, r *run.Runner) {
+				_, err := r.Operate(ctx, workflowID, moves.Switch, &reshardv1.SwitchArgs{Types: []string{"replica", "rdonly"}}, "", 0)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				rec, _, err := w.topo.Shard(ctx, "shop", lowShard)
 				if err != nil || !rec.GetReads().GetReplica() || rec.GetServing() {
 					t.Errorf("the record of a target is %v (%v)", rec, err)
 				}
 				for range 2 {
-					_, err = r.Cancel(ctx, id, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
-					w.rest(ctx, r, id, workflowv1.State_STATE_CANCELLED, err)
+					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
+					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 				}
-				if rec, _, err = w.topo.Shard(ctx, "shop", low); err != nil || rec.GetReads() != nil {
+				if rec, _, err = w.topo.Shard(ctx, "shop", lowShard); err != nil || rec.GetReads() != nil {
 					t.Errorf("after the cancel it is %v (%v)", rec, err)
 				}
 			})
 			total := 0
-			for _, shard := range []string{low, high} {
+			for _, shard := range []string{lowShard, highShard} {
 				rows, err := w.rows(shard, "SELECT COUNT(*) FROM item")
 				must(t, err)
 				var n int
@@ -197,40 +196,40 @@ func TestCancelAfterReads(t *testing.T) {
 			if total != 500 {
 				t.Errorf("%d rows were kept, want 500", total)
 			}
-			if left := w.left(); strings.Count(left, leftovers.KeptTables) != 2 {
-				t.Errorf("the doctor finds %s", left)
+			if report := w.orphanReport(); strings.Count(report, leftovers.KeptTables) != 2 {
+				t.Errorf("the doctor finds %s", report)
 			}
 		})
 	}
 }
 
-// TestForsaken: the only control node dies while writes are held. The servers find out by themselves that nobody is at work any more, and take writes again.
-func TestForsaken(t *testing.T) {
-	for _, source := range []string{"shop", main} {
-		for _, family := range real.Families() {
-			t.Run(family+" "+source, func(t *testing.T) {
-				w := newWorld(t, family, source)
+// TestWritesResumeAfterControlDies kills the only control node while writes are blocked for a cutover. The tablets must detect the abandoned workflow and accept writes again.
+func TestWritesResumeAfterControlDies(t *testing.T) {
+	for _, source := range []string{"shop", mainKeyspace} {
+		for _, flavor := range real.Flavors() {
+			t.Run(flavor+" "+source, func(t *testing.T) {
+				w := newWorkflowEnv(t, flavor, source)
 				w.create()
-				held := make(chan struct{})
-				r, err := run.New(run.Config{Topo: w.topo, Owner: "mortal", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler), Seam: func(p run.Point) error {
+				blocked := make(chan struct{})
+				r, err := run.New(run.Config{Topo: w.topo, Owner: "crashing", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler), Failpoint: func(p run.Point) error {
 					if p.Step != "close" || p.At != run.AfterDo {
 						return nil
 					}
-					close(held)
-					return run.ErrDied
+					close(blocked)
+					return run.ErrCrashed
 				}})
 				must(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
 				done := make(chan struct{})
 				go func() { defer close(done); r.Run(ctx) }()
-				_, err = r.Operate(ctx, id, moves.Switch, quick(), "", 0)
+				_, err = r.Operate(ctx, workflowID, moves.Switch, skipVerify(), "", 0)
 				must(t, err)
-				<-held
+				<-blocked
 				began := time.Now()
 				cancel()
 				<-done
 				write := func() error {
-					c, err := w.dial(one, w.creds.App)
+					c, err := w.dial(sourceShard, w.creds.App)
 					if err != nil {
 						return err
 					}
@@ -239,10 +238,10 @@ func TestForsaken(t *testing.T) {
 					return err
 				}
 				if write() == nil {
-					t.Error("writes were not held: the test proves nothing")
+					t.Error("writes were not blocked, so the test is inconclusive")
 				}
-				w.await("writes go on", write)
-				t.Logf("writes were held for %.1f s", time.Since(began).Seconds())
+				w.await("writes resume", write)
+				t.Logf("writes were blocked for %.1f s", time.Since(began).Seconds())
 			})
 		}
 	}

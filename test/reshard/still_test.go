@@ -17,41 +17,41 @@ import (
 	real "github.com/pelorusdb/pelorus/test/servers"
 )
 
-// stillStore is the topology of a node that stands still where it looks for a shard's primary, once that is wanted, and loses its locks.
-type stillStore struct {
+// pausingStore simulates a paused control node. Once armed, it blocks the next read of a shard record and lets the node's locks expire.
+type pausingStore struct {
 	topo.Store
-	wanted, stands atomic.Bool
-	begins, ends   chan struct{}
+	armed, paused        atomic.Bool
+	pauseStarted, resume chan struct{}
 }
 
-func (s *stillStore) Get(ctx context.Context, key string) (topo.KV, error) {
-	if strings.Contains(key, "/shards/") && s.wanted.CompareAndSwap(true, false) {
-		s.stands.Store(true)
-		close(s.begins)
-		<-s.ends
+func (s *pausingStore) Get(ctx context.Context, key string) (topo.KV, error) {
+	if strings.Contains(key, "/shards/") && s.armed.CompareAndSwap(true, false) {
+		s.paused.Store(true)
+		close(s.pauseStarted)
+		<-s.resume
 	}
 	return s.Store.Get(ctx, key)
 }
 
-func (s *stillStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	if s.stands.Load() {
-		return 0, errors.New("the node stands still")
+func (s *pausingStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
+	if s.paused.Load() {
+		return 0, errors.New("the node is paused")
 	}
 	return s.Store.KeepAlive(ctx, id)
 }
 
-// TestStoodStill: a control node stands still while it closes the sources, and another one takes over and closes them. When the first one goes on it does not open them.
-func TestStoodStill(t *testing.T) {
-	for i, source := range []string{"shop", main} {
-		family := real.Families()[i%len(real.Families())]
-		t.Run(family+" "+source, func(t *testing.T) {
-			w := newWorld(t, family, source)
+// TestPausedControlDoesNotUnblockWrites pauses a control node while it blocks writes on the sources. A second node takes over and blocks them. The first node must not unblock them when it resumes.
+func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
+	for i, source := range []string{"shop", mainKeyspace} {
+		flavor := real.Flavors()[i%len(real.Flavors())]
+		t.Run(flavor+" "+source, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, source)
 			w.create()
-			still := &stillStore{Store: w.store, begins: make(chan struct{}), ends: make(chan struct{})}
-			tp := topo.New(still).WithLogger(slog.New(slog.DiscardHandler))
-			work := func(owner string, tp *topo.Topo, seam func(run.Point) error) (r *run.Runner, end func()) {
+			store := &pausingStore{Store: w.store, pauseStarted: make(chan struct{}), resume: make(chan struct{})}
+			tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
+			startRunner := func(owner string, tp *topo.Topo, hook func(run.Point) error) (r *run.Runner, end func()) {
 				r, err := run.New(run.Config{
-					Topo: tp, Owner: owner, Kinds: []run.Kind{w.kindOn(tp)}, Log: slog.New(slog.DiscardHandler), LockTTL: topo.MinLockTTL, LookEvery: 50 * time.Millisecond, Seam: seam,
+					Topo: tp, Owner: owner, Kinds: []run.Kind{w.kindOn(tp)}, Log: slog.New(slog.DiscardHandler), LockTTL: topo.MinLockTTL, PollInterval: 50 * time.Millisecond, Failpoint: hook,
 				})
 				must(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
@@ -59,40 +59,40 @@ func TestStoodStill(t *testing.T) {
 				go func() { defer close(done); r.Run(ctx) }()
 				return r, func() { cancel(); <-done }
 			}
-			first, end := work("first", tp, func(p run.Point) error {
+			first, end := startRunner("first", tp, func(p run.Point) error {
 				if p.Step == "close" && p.At == run.BeforeDo {
-					still.wanted.Store(true)
+					store.armed.Store(true)
 				}
 				return nil
 			})
-			_, err := first.Operate(t.Context(), id, moves.Switch, quick(), "", 0)
+			_, err := first.Operate(t.Context(), workflowID, moves.Switch, skipVerify(), "", 0)
 			must(t, err)
-			<-still.begins
-			closed, seen := make(chan struct{}), make(chan struct{})
-			takesWrites := func() bool {
-				c, err := w.dial(one, w.creds.App)
+			<-store.pauseStarted
+			blocked, checked := make(chan struct{}), make(chan struct{})
+			acceptsWrites := func() bool {
+				c, err := w.dial(sourceShard, w.creds.App)
 				if err == nil {
 					_, err = c.Exec(t.Context(), "UPDATE item SET name = name WHERE id = 1")
 					_ = c.Close()
 				}
 				return err == nil
 			}
-			stay := sync.OnceFunc(func() { close(closed); <-seen })
-			second, endSecond := work("second", w.topo, func(p run.Point) error {
-				if p.Step == "close" && p.At == run.AfterDo && !takesWrites() { // an attempt that has failed comes by here too
-					stay()
+			waitForCheck := sync.OnceFunc(func() { close(blocked); <-checked })
+			second, endSecond := startRunner("second", w.topo, func(p run.Point) error {
+				if p.Step == "close" && p.At == run.AfterDo && !acceptsWrites() { // failed attempts also reach this point
+					waitForCheck()
 				}
 				return nil
 			})
 			defer endSecond()
-			<-closed
-			close(still.ends)
+			<-blocked
+			close(store.resume)
 			end()
-			if takesWrites() {
-				t.Error("the first node has opened what the second one had closed")
+			if acceptsWrites() {
+				t.Error("the first node unblocked writes that the second had blocked")
 			}
-			close(seen)
-			w.rest(t.Context(), second, id, workflowv1.State_STATE_RESTING, nil)
+			close(checked)
+			w.waitIdle(t.Context(), second, workflowID, workflowv1.State_STATE_RESTING, nil)
 		})
 	}
 }

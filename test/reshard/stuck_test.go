@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// indexes fails unless the copied tables of a shard have the secondary indexes that the sources' had when the copy began, and no others.
-func (w *world) indexes(shard string) error {
+// checkIndexes returns an error unless a shard's copied tables have exactly the secondary indexes that the source had when the copy began.
+func (w *workflowEnv) checkIndexes(shard string) error {
 	got, err := w.rows(shard, "SELECT DISTINCT CONCAT(table_name, '.', index_name) FROM information_schema.statistics WHERE table_schema = 'shop' AND index_name <> 'PRIMARY' ORDER BY 1")
 	if list := strings.Join(got, " "); err == nil && list != "country.both item.name" {
 		err = fmt.Errorf("the indexes of %s are %q", shard, list)
@@ -26,38 +26,37 @@ func (w *world) indexes(shard string) error {
 	return err
 }
 
-// TestAlteredMeanwhile: somebody alters a table, and drops another one, while they are copied. A cancel that leaves the copies comes to its end, and these get the indexes that they were to
-// have: at once, or when the agent is back of a target that did not answer.
-func TestAlteredMeanwhile(t *testing.T) {
-	for _, family := range real.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family, "shop")
-			must(t, w.sql(one, "ALTER TABLE item ADD KEY name (name)", "ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code)"))
-			alter := sync.OnceFunc(func() { // however often the step is tried
-				if err := w.sql(one, "ALTER TABLE item ADD note INT, ADD KEY note (note)", "DROP TABLE country"); err != nil {
+// TestCancelAfterConcurrentDDL alters one table and drops another during the copy. A cancel with --keep-data must finish and add the originally planned indexes. An unreachable target gets them when its agent returns.
+func TestCancelAfterConcurrentDDL(t *testing.T) {
+	for _, flavor := range real.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, "shop")
+			must(t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)", "ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code)"))
+			alter := sync.OnceFunc(func() { // the step may be retried
+				if err := w.sql(sourceShard, "ALTER TABLE item ADD note INT, ADD KEY note (note)", "DROP TABLE country"); err != nil {
 					t.Error(err)
 				}
 			})
-			w.nodeWith(func(p run.Point) error {
+			w.withHookedRunner(func(p run.Point) error {
 				if p.Step == "start" && p.At == run.BeforeDo {
 					alter()
 				}
 				return nil
 			}, func(ctx context.Context, r *run.Runner) {
-				_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
-				w.stopAgent(high)
-				w.killServer(high)
-				_, err = r.Cancel(ctx, id, &reshardv1.CancelArgs{KeepData: proto.Bool(true), ForceUnreachable: proto.Bool(true)}, "a test")
-				w.rest(ctx, r, id, workflowv1.State_STATE_CANCELLED, err)
+				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+				w.stopAgent(highShard)
+				w.killServer(highShard)
+				_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true), ForceUnreachable: proto.Bool(true)}, "a test")
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 			})
-			must(t, w.indexes(low))
-			w.startAgent(high)
-			w.await("the agent pays what the workflow owed", func() error {
-				if left := w.left(); strings.Contains(left, leftovers.Debt) {
-					return errors.New(left)
+			must(t, w.checkIndexes(lowShard))
+			w.startAgent(highShard)
+			w.await("the agent finishes the pending cleanup", func() error {
+				if report := w.orphanReport(); strings.Contains(report, leftovers.PendingCleanup) {
+					return errors.New(report)
 				}
-				return w.indexes(high)
+				return w.checkIndexes(highShard)
 			})
 		})
 	}

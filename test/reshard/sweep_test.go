@@ -45,42 +45,42 @@ import (
 )
 
 const (
-	one, low, high = "-", "-80", "80-"
-	id             = "shop.split"
-	// main is the keyspace of the one shard where tables are moved.
-	main = "main"
-	// patience bounds each wait for agents and streams.
-	patience = time.Minute
+	sourceShard, lowShard, highShard = "-", "-80", "80-"
+	workflowID                       = "shop.split"
+	// mainKeyspace is the unsharded source keyspace in movetables tests.
+	mainKeyspace = "main"
+	// waitTimeout limits each wait for agents and streams.
+	waitTimeout = time.Minute
 )
 
-// world is three real servers with their agents. One has rows, and two more get them: as shards of the same keyspace that do not serve, or of another one that does.
-type world struct {
+// workflowEnv consists of three real servers and their agents: one source and two targets. The targets are either non-serving shards of the same keyspace or serving shards of another.
+type workflowEnv struct {
 	t      *testing.T
-	source string // the keyspace of the one
+	source string // keyspace of the source shard
 	store  *mem.Store
 	topo   *topo.Topo
 	creds  credentials.Credentials
 	dialer *fleet.Dialer
-	agents map[string]*hand
-	// away are agents that will be back.
-	away sync.WaitGroup
-	// home is how it looks before anything was done. kept says that a cancel has left the copied tables, which are a person's to remove.
-	home string
-	kept bool
-	// other is the kind of its workflows, if that is neither reshard nor movetables.
-	other run.Kind
+	agents map[string]*testAgent
+	// pendingRestarts tracks stopped agents that are about to restart.
+	pendingRestarts sync.WaitGroup
+	// initialState is the state before any workflow. tablesKept is true if a cancel left copied tables for the operator to drop.
+	initialState string
+	tablesKept   bool
+	// kindOverride is the workflow kind under test, if it is neither reshard nor movetables.
+	kindOverride run.Kind
 }
 
-// hand is an agent that can be stopped and started again.
-type hand struct {
+// testAgent is an agent that can be stopped and started again.
+type testAgent struct {
 	cfg  agent.Config
 	stop context.CancelFunc
 	done chan error
 }
 
-func newWorld(t *testing.T, family, source string) *world {
+func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 	t.Helper()
-	w := &world{t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: fleet.NewDialer(), agents: map[string]*hand{}}
+	w := &workflowEnv{t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: fleet.NewDialer(), agents: map[string]*testAgent{}}
 	t.Cleanup(func() { w.store.Close() })
 	t.Cleanup(w.dialer.Close)
 	w.topo = topo.New(w.store).WithLogger(slog.New(slog.DiscardHandler))
@@ -94,20 +94,20 @@ func newWorld(t *testing.T, family, source string) *world {
 	dir := real.TempDir(t)
 	file := filepath.Join(dir, "credentials.yaml")
 	must(t, w.creds.Save(file))
-	for i, shard := range []string{one, low, high} {
+	for i, shard := range []string{sourceShard, lowShard, highShard} {
 		alias := fmt.Sprintf("zone1-%d01", i+1)
-		must(t, w.topo.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String(w.keyspace(shard)), Name: &shard, Serving: proto.Bool(shard == one || source != "shop"), Term: proto.Uint64(0)}))
+		must(t, w.topo.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String(w.keyspace(shard)), Name: &shard, Serving: proto.Bool(shard == sourceShard || source != "shop"), Term: proto.Uint64(0)}))
 		cfg := agent.DefaultConfig()
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir = alias, w.keyspace(shard), shard, filepath.Join(dir, alias)
 		cfg.Credentials, cfg.Etcd = file, []string{"in memory"}
 		cfg.Listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(real.FreePort(t)))
-		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = real.Binary(t, family), real.FreePort(t), 32<<20
-		w.agents[shard] = &hand{cfg: cfg}
+		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = real.Binary(t, flavor), real.FreePort(t), 32<<20
+		w.agents[shard] = &testAgent{cfg: cfg}
 		w.startAgent(shard)
 		t.Cleanup(func() { w.stopAgent(shard); w.killServer(shard) })
 	}
-	for i, shard := range []string{one, low, high} {
-		w.await("the server runs", func() error { // before somebody reigns it may be empty
+	for i, shard := range []string{sourceShard, lowShard, highShard} {
+		w.await("the server runs", func() error { // the database may not exist until there is a primary
 			if err := w.sql(shard); err != nil && !strings.Contains(err.Error(), "Unknown database") {
 				return err
 			}
@@ -118,17 +118,17 @@ func newWorld(t *testing.T, family, source string) *world {
 			return nil
 		}))
 	}
-	w.await("the server is open", func() error {
-		return w.sql(one, "CREATE TABLE IF NOT EXISTS item (id BIGINT PRIMARY KEY, name VARCHAR(50))", "CREATE TABLE IF NOT EXISTS country (code CHAR(2) PRIMARY KEY)")
+	w.await("the server is writable", func() error {
+		return w.sql(sourceShard, "CREATE TABLE IF NOT EXISTS item (id BIGINT PRIMARY KEY, name VARCHAR(50))", "CREATE TABLE IF NOT EXISTS country (code CHAR(2) PRIMARY KEY)")
 	})
-	must(t, w.sql(one, "INSERT INTO country VALUES ('de'), ('nz')", "INSERT INTO item WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 500) SELECT i, CONCAT('item ', i) FROM n"))
-	w.home = w.state(t)
+	must(t, w.sql(sourceShard, "INSERT INTO country VALUES ('de'), ('nz')", "INSERT INTO item WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 500) SELECT i, CONCAT('item ', i) FROM n"))
+	w.initialState = w.state(t)
 	return w
 }
 
-// keyspace is that of a shard.
-func (w *world) keyspace(shard string) string {
-	if shard == one {
+// keyspace returns the keyspace of a shard.
+func (w *workflowEnv) keyspace(shard string) string {
+	if shard == sourceShard {
 		return w.source
 	}
 	return "shop"
@@ -141,7 +141,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func (w *world) startAgent(shard string) {
+func (w *workflowEnv) startAgent(shard string) {
 	h := w.agents[shard]
 	ctx, cancel := context.WithCancel(context.Background())
 	h.stop, h.done = cancel, make(chan error, 1)
@@ -149,10 +149,10 @@ func (w *world) startAgent(shard string) {
 	if os.Getenv("PELORUS_LOG") != "" {
 		log = slog.Default()
 	}
-	go func() { h.done <- agent.RunWith(ctx, h.cfg, log, agent.Parts{Store: w.store}) }()
+	go func() { h.done <- agent.RunWith(ctx, h.cfg, log, agent.Deps{Store: w.store}) }()
 }
 
-func (w *world) stopAgent(shard string) {
+func (w *workflowEnv) stopAgent(shard string) {
 	h := w.agents[shard]
 	if h.stop == nil {
 		return
@@ -164,7 +164,7 @@ func (w *world) stopAgent(shard string) {
 	h.stop = nil
 }
 
-func (w *world) killServer(shard string) {
+func (w *workflowEnv) killServer(shard string) {
 	cfg := w.agents[shard].cfg
 	srv, err := mysqld.New(context.Background(), mysqld.Config{Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: "127.0.0.1", ServerID: 1})
 	if err == nil {
@@ -176,13 +176,13 @@ func (w *world) killServer(shard string) {
 }
 
 // dial opens a session on a shard's server.
-func (w *world) dial(shard string, as credentials.Login) (*client.Conn, error) {
+func (w *workflowEnv) dial(shard string, as credentials.Login) (*client.Conn, error) {
 	return client.Dial(context.Background(), client.Config{
 		Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(w.agents[shard].cfg.ServerPort)), User: as.User, Password: as.Password, Database: w.keyspace(shard),
 	})
 }
 
-func (w *world) sql(shard string, statements ...string) error {
+func (w *workflowEnv) sql(shard string, statements ...string) error {
 	conn, err := w.dial(shard, w.creds.DBA)
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func (w *world) sql(shard string, statements ...string) error {
 }
 
 // rows reads one column.
-func (w *world) rows(shard, query string) ([]string, error) {
+func (w *workflowEnv) rows(shard, query string) ([]string, error) {
 	conn, err := w.dial(shard, w.creds.DBA)
 	if err != nil {
 		return nil, err
@@ -211,9 +211,9 @@ func (w *world) rows(shard, query string) ([]string, error) {
 	return out, err
 }
 
-func (w *world) await(what string, ok func() error) {
+func (w *workflowEnv) await(what string, ok func() error) {
 	w.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -225,62 +225,62 @@ func (w *world) await(what string, ok func() error) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			w.t.Fatalf("never: %s: %v", what, err)
+			w.t.Fatalf("timed out waiting for: %s: %v", what, err)
 		}
 	}
 }
 
-// state is all that a workflow may change, in words, once agents and streams have come to rest.
-func (w *world) state(t *testing.T) string {
+// state waits for agents and streams to settle and describes everything that a workflow may change.
+func (w *workflowEnv) state(t *testing.T) string {
 	t.Helper()
-	w.away.Wait()
+	w.pendingRestarts.Wait()
 	text := ""
-	w.await("agents and streams come to rest", func() (err error) {
-		text, err = w.look()
+	w.await("agents and streams settle", func() (err error) {
+		text, err = w.describeState()
 		return err
 	})
 	return text
 }
 
-func (w *world) look() (string, error) {
+func (w *workflowEnv) describeState() (string, error) {
 	ctx := context.Background()
 	var out strings.Builder
-	m, _, err := w.topo.Movement(ctx, id)
+	m, _, err := w.topo.Movement(ctx, workflowID)
 	switch {
 	case errors.Is(err, topo.ErrNotFound):
-		out.WriteString("nothing moves\n")
+		out.WriteString("no movement\n")
 	case err != nil:
 		return "", err
 	default:
-		fmt.Fprintf(&out, "%v from %d shards to %d, owed %v\n", m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetDebts())
+		fmt.Fprintf(&out, "%v from %d shards to %d, pending cleanup %v\n", m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetDebts())
 		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
-			if err := w.settled(m); err != nil {
+			if err := w.checkCopied(m); err != nil {
 				return "", err
 			}
 		}
 	}
-	for _, shard := range []string{one, low, high} {
-		p, err := servers.Find(ctx, w.topo, w.keyspace(shard), shard)
+	for _, shard := range []string{sourceShard, lowShard, highShard} {
+		p, err := servers.FindPrimary(ctx, w.topo, w.keyspace(shard), shard)
 		if err != nil {
 			return "", err
 		}
 		if _, err := w.dialer.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err != nil {
-			return "", err // it was away, and does not listen yet
+			return "", err // the agent is still restarting
 		}
 		app, err := w.dial(shard, w.creds.App)
 		if err == nil {
 			_, err = app.Exec(ctx, "DELETE FROM nothing")
 			_ = app.Close()
 		}
-		open := err != nil && strings.Contains(err.Error(), "nothing")
-		if open != p.Shard.GetServing() {
-			return "", fmt.Errorf("%s serves: %v, and lets applications in: %v (%w)", shard, p.Shard.GetServing(), open, err)
+		accessible := err != nil && strings.Contains(err.Error(), "nothing")
+		if accessible != p.Shard.GetServing() {
+			return "", fmt.Errorf("%s is serving: %v, but accepts applications: %v (%w)", shard, p.Shard.GetServing(), accessible, err)
 		}
 		tables, err := w.rows(shard, "SELECT table_name FROM information_schema.tables WHERE table_schema = '"+w.keyspace(shard)+"' ORDER BY 1")
 		if err != nil {
 			return "", err
 		}
-		fmt.Fprintf(&out, "%s: serves %v;", shard, open)
+		fmt.Fprintf(&out, "%s: serves %v;", shard, accessible)
 		for _, table := range tables {
 			sum, err := w.rows(shard, "SELECT CONCAT(COUNT(*), ' ', COALESCE(SUM(CRC32(CONCAT_WS(',', "+map[string]string{"item": "id, name", "country": "code"}[strings.Trim(strings.TrimSuffix(table, "_old"), "_")]+"))), 0)) FROM "+table)
 			if err != nil {
@@ -293,7 +293,7 @@ func (w *world) look() (string, error) {
 			return "", err
 		}
 		fmt.Fprintf(&out, "; streams from %v\n", streams)
-		closed, err := w.rows(shard, "SELECT event_object_table FROM ("+gate.ListClosed()+") c")
+		blocked, err := w.rows(shard, "SELECT event_object_table FROM ("+gate.ListWriteBlocksSQL()+") c")
 		if err != nil {
 			return "", err
 		}
@@ -301,9 +301,9 @@ func (w *world) look() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		for _, table := range closed {
-			if !move.Closed(list, w.keyspace(shard), shard, w.keyspace(shard), table) {
-				return "", fmt.Errorf("table %s of %s is closed", table, shard)
+		for _, table := range blocked {
+			if !move.RequiresWriteBlock(list, w.keyspace(shard), shard, w.keyspace(shard), table) {
+				return "", fmt.Errorf("writes to table %s of %s are blocked", table, shard)
 			}
 		}
 	}
@@ -314,8 +314,8 @@ func (w *world) look() (string, error) {
 	return out.String(), err
 }
 
-// settled fails until all rows are on both sides.
-func (w *world) settled(m *reshardv1.Movement) error {
+// checkCopied returns an error until the sources and targets have the same number of rows.
+func (w *workflowEnv) checkCopied(m *reshardv1.Movement) error {
 	count := func(side []*reshardv1.MovementEnd) (n int, err error) {
 		for _, e := range side {
 			rows, err := w.rows(e.GetShard(), "SELECT COUNT(*) FROM item")
@@ -336,36 +336,39 @@ func (w *world) settled(m *reshardv1.Movement) error {
 	}
 	to, err := count(m.GetTargets())
 	if err == nil && from != to {
-		err = fmt.Errorf("%d rows here, %d there", from, to)
+		err = fmt.Errorf("%d source rows, %d target rows", from, to)
 	}
 	return err
 }
 
-func (w *world) kind() run.Kind { return w.kindOn(w.topo) }
+func (w *workflowEnv) kind() run.Kind { return w.kindOn(w.topo) }
 
-// kindOn is the kind for a node that has a topology of its own.
-func (w *world) kindOn(tp *topo.Topo) run.Kind {
+// kindOn returns the workflow kind for a node with its own topology client.
+func (w *workflowEnv) kindOn(tp *topo.Topo) run.Kind {
 	deps := moves.Deps{Topo: tp, Agents: w.dialer, Login: w.creds.Stream}
-	if w.other != nil {
-		return w.other
+	if w.kindOverride != nil {
+		return w.kindOverride
 	}
 	if w.source == "shop" {
 		return shards.Kinds(deps)[0]
 	}
 	return tables.Kinds(tables.Deps{Deps: deps, Trusted: []string{w.creds.Stream.User, w.creds.DBA.User}, VSchema: func(ctx context.Context) (*vschema.Cluster, error) {
-		return vschemas.Compile(ctx, tp)
+		return vschemas.CompileVSchemas(ctx, tp)
 	}})[0]
 }
 
-// node is a control node that nothing happens to.
-func (w *world) node(f func(ctx context.Context, r *run.Runner)) { w.t.Helper(); w.nodeWith(nil, f) }
-
-// nodeWith is a control node that calls seam at each point of its work.
-func (w *world) nodeWith(seam run.Seam, f func(ctx context.Context, r *run.Runner)) {
+// withRunner calls f with a workflow runner that has no injected faults.
+func (w *workflowEnv) withRunner(f func(ctx context.Context, r *run.Runner)) {
 	w.t.Helper()
-	r, err := run.New(run.Config{Topo: w.topo, Owner: "calm", Kinds: []run.Kind{w.kind()}, LookEvery: 50 * time.Millisecond, Log: slog.New(slog.DiscardHandler), Seam: seam})
+	w.withHookedRunner(nil, f)
+}
+
+// withHookedRunner is like withRunner, but the runner calls hook at each failpoint.
+func (w *workflowEnv) withHookedRunner(hook run.Failpoint, f func(ctx context.Context, r *run.Runner)) {
+	w.t.Helper()
+	r, err := run.New(run.Config{Topo: w.topo, Owner: "calm", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond, Log: slog.New(slog.DiscardHandler), Failpoint: hook})
 	must(w.t, err)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	done := make(chan struct{})
 	go func() { defer close(done); r.Run(ctx) }()
 	f(ctx, r)
@@ -373,17 +376,17 @@ func (w *world) nodeWith(seam run.Seam, f func(ctx context.Context, r *run.Runne
 	<-done
 }
 
-// rest follows a workflow until there is nothing to do, which must be as wanted.
-func (w *world) rest(ctx context.Context, r *run.Runner, name string, want workflowv1.State, err error) {
+// waitIdle waits until a workflow has no steps left to run and checks its state.
+func (w *workflowEnv) waitIdle(ctx context.Context, r *run.Runner, name string, want workflowv1.State, err error) {
 	w.t.Helper()
 	must(w.t, err)
-	rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	if err != nil || rec.GetState() != want {
 		w.t.Fatalf("%s, %s: %v, want %v: %v %s %s", name, rec.GetOperation().GetName(), rec.GetState(), want, err, rec.GetOperation().GetError(), rec.GetWaitingFor())
 	}
 }
 
-func (w *world) request(name string, from, to []string) run.Request {
+func (w *workflowEnv) request(name string, from, to []string) run.Request {
 	if w.source != "shop" {
 		return run.Request{ID: name, Kind: tables.Kind, Title: "test", By: "a test", Spec: &reshardv1.MoveTablesSpec{
 			Source: proto.String(w.keyspace(from[0])), Target: proto.String(w.keyspace(to[0])), SourceShards: from, TargetShards: to,
@@ -392,97 +395,97 @@ func (w *world) request(name string, from, to []string) run.Request {
 	return run.Request{ID: name, Kind: shards.Kind, Title: "test", By: "a test", Spec: &reshardv1.ReshardSpec{Keyspace: proto.String("shop"), SourceShards: from, TargetShards: to}}
 }
 
-// quick leaves the comparison out where it is not what is tested.
-func quick() *reshardv1.SwitchArgs { return &reshardv1.SwitchArgs{Unverified: proto.Bool(true)} }
+// skipVerify returns switch arguments that skip verification, for tests that do not cover it.
+func skipVerify() *reshardv1.SwitchArgs { return &reshardv1.SwitchArgs{Unverified: proto.Bool(true)} }
 
-// goHome takes back whatever was done.
-func (w *world) goHome() {
+// reset restores the initial state.
+func (w *workflowEnv) reset() {
 	w.t.Helper()
-	w.node(func(ctx context.Context, r *run.Runner) {
-		rec, _, err := w.topo.Workflow(ctx, id)
+	w.withRunner(func(ctx context.Context, r *run.Runner) {
+		rec, _, err := w.topo.Workflow(ctx, workflowID)
 		if err == nil {
-			w.await("the source serves again", func() error { // agents may not be back yet
-				if rec, _, err = w.topo.Workflow(ctx, id); err != nil || rec.GetStage() != moves.Switched {
+			w.await("the source serves again", func() error { // agents may still be restarting
+				if rec, _, err = w.topo.Workflow(ctx, workflowID); err != nil || rec.GetStage() != moves.Switched {
 					return err
 				}
-				_, err := r.Operate(ctx, id, moves.Reverse, quick(), "", 0)
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
+				_, err := r.Operate(ctx, workflowID, moves.Reverse, skipVerify(), "", 0)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 				return errors.New(rec.GetOperation().GetError())
 			})
-			_, err := r.Cancel(ctx, id, nil, "a test")
-			w.rest(ctx, r, id, workflowv1.State_STATE_CANCELLED, err)
+			_, err := r.Cancel(ctx, workflowID, nil, "a test")
+			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 		}
-		if w.kept {
-			must(w.t, w.sql(low, "DROP TABLE IF EXISTS item, country"))
-			must(w.t, w.sql(high, "DROP TABLE IF EXISTS item, country"))
-			w.kept = false
+		if w.tablesKept {
+			must(w.t, w.sql(lowShard, "DROP TABLE IF EXISTS item, country"))
+			must(w.t, w.sql(highShard, "DROP TABLE IF EXISTS item, country"))
+			w.tablesKept = false
 		}
-		must(w.t, w.sql(one, "DROP TABLE IF EXISTS _item_old, _country_old"))
-		if n, err := w.rows(one, "SELECT COUNT(*) FROM item"); err == nil && n[0] != "0" {
+		must(w.t, w.sql(sourceShard, "DROP TABLE IF EXISTS _item_old, _country_old"))
+		if n, err := w.rows(sourceShard, "SELECT COUNT(*) FROM item"); err == nil && n[0] != "0" {
 			return
 		}
-		_, err = r.Begin(ctx, w.request("shop.merge", []string{low, high}, []string{one}))
-		w.rest(ctx, r, "shop.merge", workflowv1.State_STATE_RESTING, err)
+		_, err = r.Begin(ctx, w.request("shop.merge", []string{lowShard, highShard}, []string{sourceShard}))
+		w.waitIdle(ctx, r, "shop.merge", workflowv1.State_STATE_RESTING, err)
 		w.await("the copy is complete", func() error {
 			m, _, err := w.topo.Movement(ctx, "shop.merge")
 			if err == nil {
-				err = w.settled(m)
+				err = w.checkCopied(m)
 			}
 			return err
 		})
-		w.await("it is known to be complete", func() error {
+		w.await("the merge switches traffic", func() error {
 			if _, err := r.Operate(ctx, "shop.merge", moves.Switch, &reshardv1.SwitchArgs{}, "", 0); err != nil {
 				return err
 			}
-			rec, err := r.Journal().Follow(ctx, "shop.merge", func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+			rec, err := r.Journal().Follow(ctx, "shop.merge", func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 			if err == nil && rec.GetStage() != moves.Switched {
 				err = errors.New(rec.GetOperation().GetError())
 			}
 			return err
 		})
 		_, err = r.Operate(ctx, "shop.merge", moves.Complete, nil, "", 0)
-		w.rest(ctx, r, "shop.merge", workflowv1.State_STATE_DONE, err)
+		w.waitIdle(ctx, r, "shop.merge", workflowv1.State_STATE_DONE, err)
 	})
-	if now := w.state(w.t); now != w.home {
-		w.t.Fatalf("it can't be taken back:\n%s\nit was\n%s", now, w.home)
+	if now := w.state(w.t); now != w.initialState {
+		w.t.Fatalf("cannot restore the initial state; got\n%s\nwant\n%s", now, w.initialState)
 	}
 }
 
-// create begins to move the rows, and waits until all are there.
-func (w *world) create() {
+// create creates the workflow and waits until all rows are copied.
+func (w *workflowEnv) create() {
 	w.t.Helper()
-	w.node(func(ctx context.Context, r *run.Runner) {
-		_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
-		w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
+	w.withRunner(func(ctx context.Context, r *run.Runner) {
+		_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+		w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 	})
 	w.state(w.t)
 }
 
-func (w *world) switchOver() {
+func (w *workflowEnv) switchOver() {
 	w.t.Helper()
-	w.node(func(ctx context.Context, r *run.Runner) {
-		w.await("the targets serve", func() error { // a switch is taken back while somebody has not come back yet
-			rec, _, err := w.topo.Workflow(ctx, id)
+	w.withRunner(func(ctx context.Context, r *run.Runner) {
+		w.await("the targets serve", func() error { // a switch rolls back while a process is still down
+			rec, _, err := w.topo.Workflow(ctx, workflowID)
 			if err != nil || rec.GetStage() == moves.Switched {
 				return err
 			}
-			_, err = r.Operate(ctx, id, moves.Switch, quick(), "", 0)
-			w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
-			return errors.New("it was taken back")
+			_, err = r.Operate(ctx, workflowID, moves.Switch, skipVerify(), "", 0)
+			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
+			return errors.New("the switch was rolled back")
 		})
 	})
 }
 
-// disturbances are what happens to servers and agents: all of them come back by themselves.
-func (w *world) disturbances() []workflowtest.Disturbance {
+// disturbances returns the server and agent faults for a sweep. The affected processes restart automatically.
+func (w *workflowEnv) disturbances() []workflowtest.Disturbance {
 	var out []workflowtest.Disturbance
-	for _, shard := range []string{one, high} {
+	for _, shard := range []string{sourceShard, highShard} {
 		out = append(out, workflowtest.Disturbance{Name: "the server of " + shard + " is killed", Do: func() { w.killServer(shard) }},
-			workflowtest.Disturbance{Name: "the agent of " + shard + " is away", Do: func() {
+			workflowtest.Disturbance{Name: "the agent of " + shard + " is down", Do: func() {
 				w.stopAgent(shard)
-				w.away.Add(1)
+				w.pendingRestarts.Add(1)
 				time.AfterFunc(time.Second, func() {
-					defer w.away.Done()
+					defer w.pendingRestarts.Done()
 					w.startAgent(shard)
 				})
 			}})
@@ -490,8 +493,7 @@ func (w *world) disturbances() []workflowtest.Disturbance {
 	return out
 }
 
-// TestSweep lets the control node die at points of each operation, forwards and on the way back, steps fail, and people cancel: in the end everything has happened or nothing
-// has, the servers themselves included, and from there the same can be done again. A run tries some points, the long form all.
+// TestSweep injects control node crashes, step failures and cancellations into each operation and its rollback. Each operation must take effect completely or not at all, including on the servers, and must be repeatable afterward. Short runs sample the failpoints, and long runs try all of them.
 func TestSweep(t *testing.T) {
 	operations := []string{"create", "cancel", "switch", "reverse", "complete"}
 	if os.Getenv("PELORUS_LONG") != "" {
@@ -500,45 +502,45 @@ func TestSweep(t *testing.T) {
 	sweep(t, "shop", operations...)
 }
 
-// TestSweepTables is TestSweep for tables that go to another keyspace. The short form has what is most unlike the other.
+// TestSweepTables is like TestSweep for movetables. Short runs cover the operations that differ most from resharding.
 func TestSweepTables(t *testing.T) {
 	if os.Getenv("PELORUS_LONG") != "" {
-		sweep(t, main, "create", "cancel", "switch", "reverse", "complete", "rename")
+		sweep(t, mainKeyspace, "create", "cancel", "switch", "reverse", "complete", "rename")
 		return
 	}
-	sweep(t, main, "cancel", "switch")
+	sweep(t, mainKeyspace, "cancel", "switch")
 }
 
-// sweepOptions are some points of each operation; in the long form all, and each disturbance at each boundary of a step.
+// sweepOptions samples the failpoints of each operation. Long runs use all of them, and every fault at every step boundary.
 func sweepOptions() workflowtest.Options {
 	if os.Getenv("PELORUS_LONG") != "" {
-		return workflowtest.Options{Patience: 2 * patience}
+		return workflowtest.Options{Timeout: 2 * waitTimeout}
 	}
-	return workflowtest.Options{Every: 40, Random: 2, Disturbed: 1, Patience: 2 * patience}
+	return workflowtest.Options{Every: 40, Random: 2, Disturbed: 1, Timeout: 2 * waitTimeout}
 }
 
 func sweep(t *testing.T, source string, operations ...string) {
 	operate := func(name string, args proto.Message) func(ctx context.Context, r *run.Runner) (string, error) {
 		return func(ctx context.Context, r *run.Runner) (string, error) {
-			_, err := r.Operate(ctx, id, name, args, "a test", 0)
-			return id, err
+			_, err := r.Operate(ctx, workflowID, name, args, "a test", 0)
+			return workflowID, err
 		}
 	}
 	dry := func(name string, args proto.Message) func(ctx context.Context, r *run.Runner) error {
 		return func(ctx context.Context, r *run.Runner) error {
-			steps, err := r.DryOperate(ctx, id, name, args)
+			steps, err := r.DryOperate(ctx, workflowID, name, args)
 			if err == nil && len(steps) == 0 {
-				err = errors.New("it says no steps")
+				err = errors.New("the dry run lists no steps")
 			}
 			return err
 		}
 	}
 	rename := &reshardv1.CompleteArgs{KeepData: proto.Bool(true), RenameTables: proto.Bool(true)}
-	// The short form tries each operation on one family, another one in the next run perhaps.
-	families, chance := real.Families(), time.Now().UnixNano()
-	for nth, family := range families {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family, source)
+	// Short runs test each operation on one randomly chosen flavor.
+	flavors, seed := real.Flavors(), time.Now().UnixNano()
+	for nth, flavor := range flavors {
+		t.Run(flavor, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, source)
 			for i, op := range []struct {
 				name    string
 				prepare func()
@@ -546,36 +548,36 @@ func sweep(t *testing.T, source string, operations ...string) {
 				dry     func(ctx context.Context, r *run.Runner) error
 			}{
 				{"create", func() {}, func(ctx context.Context, r *run.Runner) (string, error) {
-					_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
-					return id, err
+					_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+					return workflowID, err
 				}, func(ctx context.Context, r *run.Runner) error {
-					_, err := r.DryRun(ctx, w.request(id, []string{one}, []string{low, high}))
+					_, err := r.DryRun(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
 					return err
 				}},
 				{"cancel", w.create, func(ctx context.Context, r *run.Runner) (string, error) {
-					_, err := r.Cancel(ctx, id, nil, "a test")
-					return id, err
+					_, err := r.Cancel(ctx, workflowID, nil, "a test")
+					return workflowID, err
 				}, dry(run.CancelOperation, nil)},
-				{"keep", func() { w.create(); w.kept = true }, func(ctx context.Context, r *run.Runner) (string, error) {
-					_, err := r.Cancel(ctx, id, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
-					return id, err
+				{"keep", func() { w.create(); w.tablesKept = true }, func(ctx context.Context, r *run.Runner) (string, error) {
+					_, err := r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
+					return workflowID, err
 				}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: proto.Bool(true)})},
 				{"switch", w.create, operate(moves.Switch, &reshardv1.SwitchArgs{}), dry(moves.Switch, &reshardv1.SwitchArgs{})},
-				{"reverse", func() { w.create(); w.switchOver() }, operate(moves.Reverse, quick()), dry(moves.Reverse, quick())},
+				{"reverse", func() { w.create(); w.switchOver() }, operate(moves.Reverse, skipVerify()), dry(moves.Reverse, skipVerify())},
 				{"complete", func() { w.create(); w.switchOver() }, operate(moves.Complete, nil), dry(moves.Complete, nil)},
 				{"rename", func() { w.create(); w.switchOver() }, operate(moves.Complete, rename), dry(moves.Complete, rename)},
 			} {
-				if !slices.Contains(operations, op.name) || os.Getenv("PELORUS_LONG") == "" && (int(chance%2)+i)%len(families) != nth {
+				if !slices.Contains(operations, op.name) || os.Getenv("PELORUS_LONG") == "" && (int(seed%2)+i)%len(flavors) != nth {
 					continue
 				}
 				t.Run(op.name, func(t *testing.T) {
 					workflowtest.Sweep(t, sweepOptions(), func(t *testing.T) workflowtest.Trial {
 						w.t = t
-						w.goHome()
+						w.reset()
 						op.prepare()
 						trial := workflowtest.Trial{Topo: w.topo, Kind: w.kind, Start: op.start, DryRun: op.dry, State: w.state, Disturb: w.disturbances()}
 						if op.name == "switch" {
-							trial.AfterCancel = w.home
+							trial.AfterCancel = w.initialState
 						}
 						return trial
 					})

@@ -17,19 +17,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// trap is a table that others have copied wrongly.
-type trap struct {
+// edgeCase is a kind of table that other tools have copied incorrectly.
+type edgeCase struct {
 	name, columns string
-	// into are the columns that values are for; all if empty.
+	// into is the column list for values. Empty means all columns.
 	into string
-	// rows are made from n, a number from 1 on; change is an assignment that alters them.
+	// values computes a row from its number n, starting at 1. change is the SET clause that modifies a row.
 	values, change string
-	// only is the family that has such columns; "" is both.
-	only string
+	// onlyFlavor restricts the table to one flavor. Empty means both.
+	onlyFlavor string
 }
 
-// traps have keys, types and character sets of which each has cost somebody rows.
-var traps = []trap{
+// edgeCases covers keys, types and character sets that have caused data loss elsewhere.
+var edgeCases = []edgeCase{
 	{name: "types", into: "(id, ti, mi, de, fl, db, bi, da, dt, ts, tm, ye, la, u3, u4, bn, vb, en, se, js, ge, te, bl, un)", columns: `id BIGINT UNSIGNED PRIMARY KEY, ti TINYINT, mi MEDIUMINT UNSIGNED, de DECIMAL(30,10), fl FLOAT, db DOUBLE, bi BIT(64), da DATE, dt DATETIME(6), ts TIMESTAMP(6) NULL, tm TIME(3), ye YEAR,
 		la VARCHAR(20) CHARACTER SET latin1, u3 VARCHAR(20) CHARACTER SET utf8mb3, u4 VARCHAR(20) CHARACTER SET utf8mb4, bn BINARY(4), vb VARBINARY(20), en ENUM('a','ä','2') CHARACTER SET latin1, se SET('x','y','z'),
 		js JSON, ge GEOMETRY, te TEXT CHARACTER SET latin1, bl BLOB, vi INT AS (ti + 1) VIRTUAL, st BIGINT AS (mi * 2) STORED, un INT UNIQUE`,
@@ -49,95 +49,95 @@ var traps = []trap{
 	{name: "odd", columns: "id INT PRIMARY KEY, x DOUBLE, f FLOAT, d DATE, at DATETIME, doc JSON", change: "x = -0e0, d = '2024-04-31', doc = JSON_ARRAY(1.10, doc)",
 		values: "n, IF(n % 2, -0e0, 0e0), IF(n % 2, -0e0, 0e0), '2024-02-31', '2023-02-29 01:02:03', JSON_OBJECT('price', 19.90, 'more', JSON_ARRAY(10.00, 12345678901234567890123., n / 7, 1e0, 'ü*/'))"},
 	{name: "dated", columns: "d DATE, id INT, PRIMARY KEY (d, id), KEY (id)", values: "'2024-02-31', n", change: "d = '2024-04-31'"},
-	{name: "addresses", columns: "k UUID PRIMARY KEY, id INT, a INET6, b INET4", values: "UUID(), n, CONCAT('2001:db8::', n), CONCAT('10.0.0.', n)", change: "a = '::1', b = NULL", only: "mariadb"},
+	{name: "addresses", columns: "k UUID PRIMARY KEY, id INT, a INET6, b INET4", values: "UUID(), n, CONCAT('2001:db8::', n), CONCAT('10.0.0.', n)", change: "a = '::1', b = NULL", onlyFlavor: "mariadb"},
 	{name: "members", into: "(id, e)", values: "n, 1 + n % 2", change: "e = 1, b = x'00'",
 		columns: "id INT PRIMARY KEY, e ENUM('😀', '😁') CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, b VARBINARY(2) DEFAULT x'ff27', `two\n  KEY lines` INT, KEY (e)"},
-	{name: "hashed", columns: "id INT PRIMARY KEY, url VARCHAR(2000) UNIQUE, body TEXT UNIQUE", values: "n, REPEAT(CONCAT(n, '/'), 400), n", change: "url = CONCAT(url, 'x')", only: "mariadb"},
+	{name: "hashed", columns: "id INT PRIMARY KEY, url VARCHAR(2000) UNIQUE, body TEXT UNIQUE", values: "n, REPEAT(CONCAT(n, '/'), 400), n", change: "url = CONCAT(url, 'x')", onlyFlavor: "mariadb"},
 	{name: "large", columns: "id INT PRIMARY KEY, b LONGBLOB, t LONGTEXT", values: "n, REPEAT(CHAR(n), IF(n = 3, 68000000, 10)), REPEAT('ü', IF(n = 2, 5000000, 10))", change: "t = 'short'"},
 }
 
-// TestTraps: tables of all kinds are copied and followed, and are equal.
-func TestTraps(t *testing.T) {
+// TestCopyEdgeCaseTables copies the edge case tables, replicates changes to them and verifies the result.
+func TestCopyEdgeCaseTables(t *testing.T) {
 	const rows = 50
-	for _, family := range real.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newWorld(t, family, "shop")
-			traps := slices.DeleteFunc(slices.Clone(traps), func(tr trap) bool { return tr.only != "" && tr.only != family })
+	for _, flavor := range real.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			w := newWorkflowEnv(t, flavor, "shop")
+			cases := slices.DeleteFunc(slices.Clone(edgeCases), func(tc edgeCase) bool { return tc.onlyFlavor != "" && tc.onlyFlavor != flavor })
 			var tables []string
-			for _, tr := range traps {
-				tables = append(tables, fmt.Sprintf(`%q: {"column_vindexes": [{"column": "id", "name": "hash"}]}`, tr.name))
-				must(t, w.sql(one, tr.create(), lax, tr.insert(1, rows)))
+			for _, tc := range cases {
+				tables = append(tables, fmt.Sprintf(`%q: {"column_vindexes": [{"column": "id", "name": "hash"}]}`, tc.name))
+				must(t, w.sql(sourceShard, tc.create(), allowInvalidDatesSQL, tc.insert(1, rows)))
 			}
 			_, rev, err := w.topo.VSchema(t.Context(), "shop")
 			must(t, err)
 			_, err = w.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
 				"item": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "country": {"type": "reference"}, ` + strings.Join(tables, ", ") + `}}`)}, rev)
 			must(t, err)
-			w.node(func(ctx context.Context, r *run.Runner) {
-				_, err := r.Begin(ctx, w.request(id, []string{one}, []string{low, high}))
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
+			w.withRunner(func(ctx context.Context, r *run.Runner) {
+				_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 			})
-			for _, tr := range traps {
-				must(t, w.sql(one, tr.churn(rows)...))
+			for _, tc := range cases {
+				must(t, w.sql(sourceShard, tc.churn(rows)...))
 			}
-			w.node(func(ctx context.Context, r *run.Runner) {
-				w.await("all rows are there and right", func() error {
-					_, err := r.Operate(ctx, id, moves.Verify, nil, "", 0)
+			w.withRunner(func(ctx context.Context, r *run.Runner) {
+				w.await("all rows are copied correctly", func() error {
+					_, err := r.Operate(ctx, workflowID, moves.Verify, nil, "", 0)
 					must(t, err)
-					rec, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+					rec, err := r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 					if err != nil {
 						return err
 					}
 					facts := workflow.Facts(rec.GetFacts())
 					wrong, _ := facts.Number(moves.FactWrong)
 					n, _ := facts.Number(moves.FactRows)
-					if wrong > 0 || n < int64(len(traps)*rows/2) || rec.GetOperation().GetError() != "" {
+					if wrong > 0 || n < int64(len(cases)*rows/2) || rec.GetOperation().GetError() != "" {
 						return fmt.Errorf("%d of %d rows are wrong: %s %v", wrong, n, rec.GetOperation().GetError(), rec.GetEvidence())
 					}
 					return nil
 				})
-				_, err := r.Operate(ctx, id, moves.Switch, quick(), "", 0)
-				w.rest(ctx, r, id, workflowv1.State_STATE_RESTING, err)
+				_, err := r.Operate(ctx, workflowID, moves.Switch, skipVerify(), "", 0)
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 			})
-			for _, tr := range traps {
+			for _, tc := range cases {
 				total := 0
-				for _, shard := range []string{low, high} {
-					got, err := w.rows(shard, "SELECT COUNT(*) FROM "+tr.name)
+				for _, shard := range []string{lowShard, highShard} {
+					got, err := w.rows(shard, "SELECT COUNT(*) FROM "+tc.name)
 					must(t, err)
 					var n int
 					_, err = fmt.Sscan(got[0], &n)
 					must(t, err)
 					total += n
 				}
-				want, err := w.rows(one, "SELECT COUNT(*) FROM "+tr.name)
+				want, err := w.rows(sourceShard, "SELECT COUNT(*) FROM "+tc.name)
 				must(t, err)
 				if want[0] != fmt.Sprint(total) || total == 0 {
-					t.Errorf("%s: %d rows, want %s", tr.name, total, want[0])
+					t.Errorf("%s: %d rows, want %s", tc.name, total, want[0])
 				}
 			}
 		})
 	}
 }
 
-// lax lets a session write the odd dates of traps.
-const lax = "SET sql_mode = 'ALLOW_INVALID_DATES'"
+// allowInvalidDatesSQL lets a session write the invalid dates in edgeCases.
+const allowInvalidDatesSQL = "SET sql_mode = 'ALLOW_INVALID_DATES'"
 
-func (tr trap) create() string { return "CREATE TABLE " + tr.name + " (" + tr.columns + ")" }
+func (tc edgeCase) create() string { return "CREATE TABLE " + tc.name + " (" + tc.columns + ")" }
 
-// insert makes the rows of the numbers from one to another.
-func (tr trap) insert(from, to int) string {
+// insert returns an INSERT for the row numbers in [from, to].
+func (tc edgeCase) insert(from, to int) string {
 	numbers := fmt.Sprintf("SELECT %d AS n", from)
 	for n := from + 1; n <= to; n++ {
 		numbers += fmt.Sprint(" UNION ALL SELECT ", n)
 	}
-	return fmt.Sprintf("INSERT INTO %s %s SELECT %s FROM (%s) s", tr.name, tr.into, tr.values, numbers)
+	return fmt.Sprintf("INSERT INTO %s %s SELECT %s FROM (%s) s", tc.name, tc.into, tc.values, numbers)
 }
 
-// churn changes and deletes some of so many rows, and adds ten.
-func (tr trap) churn(rows int) []string {
-	do := []string{lax, "UPDATE " + tr.name + " SET " + tr.change + " WHERE id % 3 = 0", tr.insert(rows+1, rows+10)}
-	if tr.name == "parent" {
+// churn returns statements that update and delete some of the existing rows and add ten.
+func (tc edgeCase) churn(rows int) []string {
+	do := []string{allowInvalidDatesSQL, "UPDATE " + tc.name + " SET " + tc.change + " WHERE id % 3 = 0", tc.insert(rows+1, rows+10)}
+	if tc.name == "parent" {
 		return do
 	}
-	return append(do, "DELETE FROM "+tr.name+" WHERE id % 7 = 0 AND id % 3 > 0")
+	return append(do, "DELETE FROM "+tc.name+" WHERE id % 7 = 0 AND id % 3 > 0")
 }

@@ -18,74 +18,75 @@ import (
 )
 
 const (
-	keepEvery  = time.Second
-	restartGap = time.Second
-	startTook  = 700 * time.Millisecond
-	cutTime    = time.Second
-	lookTime   = 500 * time.Millisecond
-	drainTime  = 100 * time.Millisecond
-	// convergeTime is how long an agent waits for a server that stands still: it acts as soon as that goes on.
-	convergeTime = 30 * time.Second
-	// endedFor is how long an agent leaves what was done to end a reign as it is, at least.
-	endedFor = 8 * time.Second
+	reconcileInterval   = time.Second
+	restartDelay        = time.Second
+	serverStartDuration = 700 * time.Millisecond
+	selfFenceTimeout    = time.Second
+	queryTimeout        = 500 * time.Millisecond
+	drainTime           = 100 * time.Millisecond
+	// reconcileTimeout is how long an agent waits for a paused server. It acts as soon as the server resumes.
+	reconcileTimeout = 30 * time.Second
+	// minRevocationAge is the minimum time before an agent undoes a demotion or receiver stop of an abandoned failover.
+	minRevocationAge = 8 * time.Second
 )
 
 var (
-	errOldTerm  = errors.New("a newer term has been seen")
-	errRefusal  = errors.New("refused")
-	errUnproven = errors.New("the reign cannot be proven")
-	errDown     = errors.New("the server is down")
-	errSlow     = errors.New("the server does not answer")
+	errOldTerm       = errors.New("a newer term has been seen")
+	errRejected      = errors.New("refused")
+	errNoLease       = errors.New("cannot confirm leadership")
+	errDown          = errors.New("the server is down")
+	errServerTimeout = errors.New("the server is not responding")
 )
 
-// memory is what an agent has on its disk.
-type memory struct {
+// persistentState is the agent state that survives a restart.
+type persistentState struct {
 	term, demoted, heldPlus1, revoked uint64
 }
 
-func (m memory) isDemoted(term uint64) bool { return m.demoted != 0 && m.demoted >= term }
-func (m memory) held(term uint64) bool      { return m.heldPlus1 != 0 && m.heldPlus1 > term }
+func (m persistentState) isDemoted(term uint64) bool { return m.demoted != 0 && m.demoted >= term }
+func (m persistentState) receiverHeld(term uint64) bool {
+	return m.heldPlus1 != 0 && m.heldPlus1 > term
+}
 
-// core is what package lease decides, as an agent uses it.
-type core interface {
+// leaseMachine is the part of the state machine in package lease that the agent uses.
+type leaseMachine interface {
 	Step(now lease.Instant, e lease.Event) []lease.Action
 	Next() (lease.Instant, bool)
 	Holds(now lease.Instant, term uint64) bool
 	View() lease.View
 }
 
-// agent is a model of a tablet's agent around the real account of its lease: what package agent does with its server, in the order
-// in which it does it.
+// agent models a tablet's agent around the real lease state machine. It performs the same server operations as package agent, in the same order.
 type agent struct {
 	*engine.Actor
 	w    *world
 	tab  *tablet
-	disk memory
+	disk persistentState
 
-	// What follows is lost with the process.
-	view      *snapshot
-	core      core
-	witness   *lease.Witness
-	leaseID   topo.LeaseID
-	requests  []lease.Action
-	work      engine.Signal
-	wake      engine.Signal
-	busy      bool
-	fenced    *bool
-	why       string
-	own       topov1.TabletType
-	startedAt time.Duration
-	nextStart time.Duration
-	alarm     uint64
-	// endings counts what was done here to end a reign, endedAt is when the last was.
-	endings int
-	endedAt time.Duration
-	seen    map[*tablet]sight
+	// The remaining fields are reset when the process restarts.
+	view        *snapshot
+	core        leaseMachine
+	voter       *lease.Voter
+	leaseID     topo.LeaseID
+	requests    []lease.Action
+	work        engine.Signal
+	wake        engine.Signal
+	busy        bool
+	fenced      *bool
+	fenceReason string
+	ownType     topov1.TabletType
+	startedAt   time.Duration
+	nextStart   time.Duration
+	alarm       uint64
+	// revocations counts the demotions and receiver stops on this tablet. revokedAt is the time of the last one.
+	revocations int
+	revokedAt   time.Duration
+	peers       map[*tablet]peerReachability
 }
 
-// sight is how an agent sees another tablet.
-type sight struct {
-	agent, server contact
+// peerReachability is an agent's view of another tablet's agent and server.
+type peerReachability struct {
+	agent, server probeResult
 }
 
 func newAgent(w *world, t *tablet) *agent {
@@ -99,38 +100,38 @@ func (a *agent) start() {
 	*a = agent{Actor: a.Actor, w: a.w, tab: a.tab, disk: disk}
 	a.Start()
 	a.startedAt = a.w.Now()
-	a.core = a.w.newCore(a)
-	a.witness = lease.NewWitness(a.boot())
-	a.seen = map[*tablet]sight{}
+	a.core = a.w.newLeaseMachine(a)
+	a.voter = lease.NewVoter(a.boot())
+	a.peers = map[*tablet]peerReachability{}
 	a.w.etcd.watch(a.Actor, func(s *snapshot) {
 		a.view = s
 		a.step(lease.Peers{Aliases: a.w.others(a.tab)})
 		a.wake.Fire()
 	})
-	a.Spawn(a.keep)
-	a.Spawn(a.serve)
+	a.Spawn(a.reconcileLoop)
+	a.Spawn(a.serveLeaseRequests)
 	a.Spawn(a.report)
 	for _, t := range a.w.tablets {
 		if t != a.tab {
-			a.Spawn(func(p *engine.Proc) { a.look(p, t) })
+			a.Spawn(func(p *engine.Proc) { a.probePeer(p, t) })
 		}
 	}
 }
 
-func (a *agent) boot() lease.Instant { return lease.Instant(a.Host.Boot(a.w.World)) }
+func (a *agent) boot() lease.Instant { return lease.Instant(a.Host.Uptime(a.w.World)) }
 
 func (a *agent) server() *server { return a.tab.server }
 
-// step tells the account of an event, and has done what follows.
+// step passes an event to the lease state machine and carries out the resulting actions.
 func (a *agent) step(e lease.Event) {
 	for _, action := range a.core.Step(a.boot(), e) {
 		switch x := action.(type) {
 		case lease.Fence:
-			a.setFence(x.Why)
-			a.Spawn(func(p *engine.Proc) { a.cut(p) })
-		case lease.Ask:
+			a.setFence(x.Reason)
+			a.Spawn(func(p *engine.Proc) { a.fenceNow(p) })
+		case lease.RequestGrants:
 			for _, alias := range x.Aliases {
-				a.Spawn(func(p *engine.Proc) { a.ask(p, x.Term, a.w.tablet(alias)) })
+				a.Spawn(func(p *engine.Proc) { a.requestGrant(p, x.Term, a.w.tablet(alias)) })
 			}
 		default:
 			a.requests = append(a.requests, action)
@@ -148,55 +149,55 @@ func (a *agent) step(e lease.Event) {
 	}
 }
 
-// cut closes the server beside anything else that is done to it, and lets no commit go.
-func (a *agent) cut(p *engine.Proc) {
+// fenceNow fences the server without waiting for other operations. It does not unblock semi-sync waiters.
+func (a *agent) fenceNow(p *engine.Proc) {
 	s := a.server()
-	if !s.usable() || s.closed() && (s.mariadb || s.offline) {
+	if !s.usable() || s.fenced() && (s.mariadb || s.offline) {
 		return
 	}
-	_ = s.fence(p, cutTime, false) // the next look finds it again
+	_ = s.fence(p, selfFenceTimeout, false) // the next reconcile retries
 	a.wake.Fire()
 }
 
-func (a *agent) ask(p *engine.Proc, term uint64, t *tablet) {
+func (a *agent) requestGrant(p *engine.Proc, term uint64, t *tablet) {
 	sent := a.boot()
-	type answer struct {
-		promise time.Duration
-		refusal string
-		newer   uint64
+	type response struct {
+		grantTTL time.Duration
+		refusal  string
+		newer    uint64
 	}
-	got, err := engine.Call(p, t.agent.Actor, time.Second, func(*engine.Proc) (answer, error) {
-		promise, refusal, newer := t.agent.confirm(a.tab.alias, term)
-		return answer{promise, refusal, newer}, nil
+	got, err := engine.Call(p, t.agent.Actor, time.Second, func(*engine.Proc) (response, error) {
+		grantTTL, refusal, newer := t.agent.confirm(a.tab.alias, term)
+		return response{grantTTL, refusal, newer}, nil
 	})
 	switch {
 	case err != nil:
-		a.step(lease.Refused{Term: term, Alias: t.alias, Why: err.Error()})
+		a.step(lease.Refused{Term: term, Alias: t.alias, Reason: err.Error()})
 	case got.refusal != "":
-		a.step(lease.Refused{Term: term, Alias: t.alias, Newer: got.newer, Why: got.refusal})
+		a.step(lease.Refused{Term: term, Alias: t.alias, Newer: got.newer, Reason: got.refusal})
 	default:
-		a.step(lease.Promised{Term: term, Alias: t.alias, Sent: sent, For: got.promise})
+		a.step(lease.Granted{Term: term, Alias: t.alias, Sent: sent, For: got.grantTTL})
 	}
 }
 
-// confirm is ConfirmReign.
-func (a *agent) confirm(alias string, term uint64) (promise time.Duration, refusal string, newer uint64) {
+// confirm models the RPC with which a primary requests a lease grant.
+func (a *agent) confirm(alias string, term uint64) (grantTTL time.Duration, refusal string, newer uint64) {
 	if a.view != nil && a.view.shard.GetTerm() == term && a.view.shard.GetPrimary() != alias {
-		return 0, "another reigns in that term", 0
+		return 0, "another tablet is primary in that term", 0
 	}
 	a.disk.term = max(a.disk.term, term)
 	if a.w.bug(bugIgnoresTerm) {
-		return reign.Promise, "", 0
+		return reign.GrantTTL, "", 0
 	}
-	promise, refusal = a.witness.Confirm(a.boot(), term, lease.Knowledge{Seen: a.disk.term, Revoked: a.disk.revoked})
+	grantTTL, refusal = a.voter.Grant(a.boot(), term, lease.TermState{Seen: a.disk.term, Revoked: a.disk.revoked})
 	if a.disk.term > term {
 		newer = a.disk.term
 	}
-	return promise, refusal, newer
+	return grantTTL, refusal, newer
 }
 
-// serve makes the account's requests to the topology, one after the other.
-func (a *agent) serve(p *engine.Proc) {
+// serveLeaseRequests sends the lease state machine's requests to the topology, one at a time.
+func (a *agent) serveLeaseRequests(p *engine.Proc) {
 	for {
 		for len(a.requests) == 0 {
 			p.Wait(&a.work, time.Hour)
@@ -211,15 +212,15 @@ func (a *agent) request(p *engine.Proc, action lease.Action) {
 	sent := a.boot()
 	t := a.w.topology(p)
 	switch x := action.(type) {
-	case lease.Take:
-		err := a.take(p, t, x.Term)
+	case lease.Acquire:
+		err := a.acquireLease(p, t, x.Term)
 		switch {
 		case err == nil:
-			a.step(lease.Kept{Attempt: x.Attempt, Sent: sent})
+			a.step(lease.Renewed{Attempt: x.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrDeposed):
-			a.step(lease.Barred{Attempt: x.Attempt, Deposed: true, Why: err.Error()})
-		case errors.Is(err, topo.ErrBarred), errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
-			a.step(lease.Barred{Attempt: x.Attempt, Why: err.Error()})
+			a.step(lease.Denied{Attempt: x.Attempt, Deposed: true, Reason: err.Error()})
+		case errors.Is(err, topo.ErrTermNotStarted), errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
+			a.step(lease.Denied{Attempt: x.Attempt, Reason: err.Error()})
 		default:
 			a.step(lease.Failed{Attempt: x.Attempt})
 		}
@@ -227,7 +228,7 @@ func (a *agent) request(p *engine.Proc, action lease.Action) {
 		_, err := t.KeepAlive(ctx, a.leaseID)
 		switch {
 		case err == nil:
-			a.step(lease.Kept{Attempt: x.Attempt, Sent: sent})
+			a.step(lease.Renewed{Attempt: x.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrNotFound):
 			a.leaseID = 0
 			a.step(lease.Lost(x))
@@ -235,13 +236,13 @@ func (a *agent) request(p *engine.Proc, action lease.Action) {
 			a.step(lease.Failed(x))
 		}
 	case lease.Release:
-		a.giveBack(t)
+		a.releaseLease(t)
 	}
 }
 
-func (a *agent) take(_ *engine.Proc, t *topo.Topo, term uint64) error {
-	a.giveBack(t)
-	id, err := t.Grant(ctx, reign.Lease)
+func (a *agent) acquireLease(_ *engine.Proc, t *topo.Topo, term uint64) error {
+	a.releaseLease(t)
+	id, err := t.Grant(ctx, reign.LeaseTTL)
 	if err != nil {
 		return err
 	}
@@ -253,162 +254,162 @@ func (a *agent) take(_ *engine.Proc, t *topo.Topo, term uint64) error {
 		}
 	}
 	if err != nil {
-		a.giveBack(t)
+		a.releaseLease(t)
 	}
 	return err
 }
 
-func (a *agent) giveBack(t *topo.Topo) {
+func (a *agent) releaseLease(t *topo.Topo) {
 	if a.leaseID != 0 {
-		_ = t.Revoke(ctx, a.leaseID) // it ends by itself
+		_ = t.Revoke(ctx, a.leaseID) // on failure the lease expires
 		a.leaseID = 0
 	}
 }
 
-// operate serialises what changes the server.
+// operate serializes operations that change the server.
 func (a *agent) operate(p *engine.Proc, limit time.Duration, do func() error) error {
 	if !p.Until(limit, 10*time.Millisecond, func() bool { return !a.busy }) {
-		return errSlow
+		return errServerTimeout
 	}
-	life := a.Life()
+	incarnation := a.Incarnation()
 	a.busy = true
 	err := do()
-	if a.Life() == life {
+	if a.Incarnation() == incarnation {
 		a.busy = false
 	}
 	a.wake.Fire()
 	return err
 }
 
-// keep compares the server with its duty, at each change and once a second.
-func (a *agent) keep(p *engine.Proc) {
+// reconcileLoop reconciles the server with its desired state after each change and once per second.
+func (a *agent) reconcileLoop(p *engine.Proc) {
 	for {
-		_ = a.operate(p, time.Hour, func() error { return a.converge(p) })
-		p.Wait(&a.wake, keepEvery)
+		_ = a.operate(p, time.Hour, func() error { return a.reconcile(p) })
+		p.Wait(&a.wake, reconcileInterval)
 		p.Sleep(2 * time.Millisecond)
 	}
 }
 
-// ends notes that something is done here to end a reign.
-func (a *agent) ends() { a.endings, a.endedAt = a.endings+1, a.w.Now() }
+// noteRevocation records a demotion or receiver stop on this tablet.
+func (a *agent) noteRevocation() { a.revocations, a.revokedAt = a.revocations+1, a.w.Now() }
 
-// goOn takes up the reign again that was to end, or confirms it again, if nobody is at work ending it any more: goOn of package agent.
-func (a *agent) goOn(p *engine.Proc) {
+// resumeAbandonedTerm resumes as primary, or resumes granting leases, if the failover that was ending the term is no longer in progress. It mirrors package agent.
+func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 	term := a.view.shard.GetTerm()
-	if !a.disk.held(term) && !a.disk.isDemoted(term) && a.disk.revoked != term || a.w.Now()-a.endedAt < endedFor {
+	if !a.disk.receiverHeld(term) && !a.disk.isDemoted(term) && a.disk.revoked != term || a.w.Now()-a.revokedAt < minRevocationAge {
 		return
 	}
-	seen := a.endings
+	seen := a.revocations
 	t := a.w.topology(p)
-	if busy, err := t.BeingChanged(ctx, keyspaceName, shardName); busy || err != nil {
+	if busy, err := t.ReparentInProgress(ctx, keyspaceName, shardName); busy || err != nil {
 		return
 	}
-	if rec, _, err := t.Shard(ctx, keyspaceName, shardName); err != nil || rec.GetTerm() != term || a.endings != seen {
+	if rec, _, err := t.Shard(ctx, keyspaceName, shardName); err != nil || rec.GetTerm() != term || a.revocations != seen {
 		return
 	}
 	a.disk.heldPlus1, a.disk.demoted, a.disk.revoked = 0, 0, 0
 }
 
-func (a *agent) setFence(why string) { a.fenced, a.why = proto.Bool(why != ""), why }
+func (a *agent) setFence(reason string) { a.fenced, a.fenceReason = proto.Bool(reason != ""), reason }
 
-// converge starts the server if it is down, and gives it its role: decide and converge of package agent.
-func (a *agent) converge(p *engine.Proc) error {
+// reconcile starts the server if it is down and applies its desired role, as package agent does.
+func (a *agent) reconcile(p *engine.Proc) error {
 	v := a.view
 	if v == nil {
 		return nil
 	}
-	a.goOn(p)
+	a.resumeAbandonedTerm(p)
 	term, primary := v.shard.GetTerm(), v.shard.GetPrimary()
-	hold := term < a.disk.term
-	if primary != a.tab.alias && !hold {
-		a.step(lease.Retire{})
+	staleView := term < a.disk.term
+	if primary != a.tab.alias && !staleView {
+		a.step(lease.Resign{})
 	}
-	if !hold {
+	if !staleView {
 		a.disk.term = max(a.disk.term, term)
 	}
-	mine := primary == a.tab.alias
-	if err := a.ensureServer(p, mine, hold); err != nil || hold {
+	isPrimary := primary == a.tab.alias
+	if err := a.ensureServer(p, isPrimary, staleView); err != nil || staleView {
 		return err
 	}
 	switch {
-	case !mine:
-		return a.follow(p, v, a.w.tablet(primary), term)
+	case !isPrimary:
+		return a.becomeReplica(p, v, a.w.tablet(primary), term)
 	case a.disk.isDemoted(term):
-		a.setFence("the reign was ended by a demotion")
-		a.own = topov1.TabletType_TABLET_TYPE_SPARE
+		a.setFence("the primary was demoted")
+		a.ownType = topov1.TabletType_TABLET_TYPE_SPARE
 		return a.server().fence(p, 10*time.Second, true)
 	}
-	return a.reign(p, term)
+	return a.becomePrimary(p, term)
 }
 
-func (a *agent) ensureServer(p *engine.Proc, primary, hold bool) error {
+func (a *agent) ensureServer(p *engine.Proc, primary, staleView bool) error {
 	s := a.server()
 	if s.Up() {
-		if !s.sql(p, convergeTime) {
-			return errSlow
+		if !s.waitResponsive(p, reconcileTimeout) {
+			return errServerTimeout
 		}
 		return nil
 	}
-	if hold || a.w.Now() < a.nextStart || a.w.Now() < a.tab.brokenUntil {
+	if staleView || a.w.Now() < a.nextStart || a.w.Now() < a.tab.brokenUntil {
 		return errDown
 	}
-	a.nextStart = a.w.Now() + restartGap
-	p.Sleep(startTook)
+	a.nextStart = a.w.Now() + restartDelay
+	p.Sleep(serverStartDuration)
 	if !s.Up() {
 		s.start(primary)
 	}
 	return nil
 }
 
-// reign makes the server the open primary of its term.
-func (a *agent) reign(p *engine.Proc, term uint64) error {
+// becomePrimary makes the server the writable primary of the term.
+func (a *agent) becomePrimary(p *engine.Proc, term uint64) error {
 	s := a.server()
-	open := !s.readOnly && !s.offline && s.source == nil && s.lastReign() == term
-	a.step(lease.Seek{Term: term, Open: open})
-	if err := a.proven(p, term); err != nil {
+	open := !s.readOnly && !s.offline && s.source == nil && s.lastTerm() == term
+	a.step(lease.Campaign{Term: term, Writable: open})
+	if err := a.requireLease(p, term); err != nil {
 		return err
 	}
 	if !open {
-		a.setFence("the reign is being prepared")
+		a.setFence("promotion is in progress")
 		if err := a.promote(p, term, a.semiSync()); err != nil {
 			return err
 		}
-		if err := a.open(p, term); err != nil {
+		if err := a.unfence(p, term); err != nil {
 			return err
 		}
 	}
 	a.setFence("")
-	a.own = topov1.TabletType_TABLET_TYPE_PRIMARY
-	if open && a.semiSync() && !s.sourceSide && s.clients() >= durability.Acks {
-		s.sourceSide = true
+	a.ownType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	if open && a.semiSync() && !s.semiSyncSource && s.clients() >= durability.Acks {
+		s.semiSyncSource = true
 	}
 	return nil
 }
 
-// semiSync says whether this tablet's commits wait for an acknowledgement while it reigns.
+// semiSync reports whether this tablet's commits must wait for an ACK while it is primary.
 func (a *agent) semiSync() bool {
 	return durability.SemiSync(a.view.keyspace, a.w.records(a.view), a.tab.alias)
 }
 
-// proven waits a moment for the proof of the reign, and closes the server without one; at once if the reign has lapsed.
-func (a *agent) proven(p *engine.Proc, term uint64) error {
-	if v := a.core.View(); v.Term == term && v.Phase == lease.Seeking && v.Lapsed != "" && !a.w.bug(bugNoProof) {
-		a.cut(p)
+// requireLease waits briefly for leadership to be confirmed and fences the server if it is not. If the lease has already expired, it fences before waiting.
+func (a *agent) requireLease(p *engine.Proc, term uint64) error {
+	if v := a.core.View(); v.Term == term && v.Phase == lease.Acquiring && v.LapseReason != "" && !a.w.bug(bugServesWithoutLease) {
+		a.fenceNow(p)
 	}
-	if a.w.bug(bugNoProof) || p.Until(lookTime, 10*time.Millisecond, func() bool { return a.core.Holds(a.boot(), term) }) {
+	if a.w.bug(bugServesWithoutLease) || p.Until(queryTimeout, 10*time.Millisecond, func() bool { return a.core.Holds(a.boot(), term) }) {
 		return nil
 	}
-	a.setFence(errUnproven.Error())
-	a.own = topov1.TabletType_TABLET_TYPE_PRIMARY
-	a.cut(p)
-	return errUnproven
+	a.setFence(errNoLease.Error())
+	a.ownType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	a.fenceNow(p)
+	return errNoLease
 }
 
-// promote makes the server a primary that is still closed: Promote of package repl.
+// promote turns the server into a primary that is still fenced, as package repl does.
 func (a *agent) promote(p *engine.Proc, term uint64, semiSync bool) error {
 	s := a.server()
-	if last := s.lastReign(); last > term {
-		return fmt.Errorf("the server has seen term %d: %w", last, errRefusal)
+	if last := s.lastTerm(); last > term {
+		return fmt.Errorf("the server has seen term %d: %w", last, errRejected)
 	}
 	if s.source != nil {
 		s.stopReceiver()
@@ -416,68 +417,68 @@ func (a *agent) promote(p *engine.Proc, term uint64, semiSync bool) error {
 			s.startApplier()
 		}
 		if !a.w.bug(bugPromotesUnapplied) && !p.Until(30*time.Second, 20*time.Millisecond, func() bool { return !s.usable() || s.allApplied() }) {
-			return errSlow
+			return errServerTimeout
 		}
-		if !s.sql(p, lookTime) {
-			return errSlow
+		if !s.waitResponsive(p, queryTimeout) {
+			return errServerTimeout
 		}
-		s.forgetSource()
+		s.resetReplica()
 	}
-	if s.lastReign() < term {
-		s.sourceSide, s.replicaSide = false, false
-		s.commitTo(s.own(0, term))
+	if s.lastTerm() < term {
+		s.semiSyncSource, s.semiSyncReplica = false, false
+		s.commitTo(s.appendLocal(0, term))
 	}
-	s.sourceSide, s.replicaSide = semiSync, false
-	if !s.sql(p, lookTime) {
-		return errSlow
+	s.semiSyncSource, s.semiSyncReplica = semiSync, false
+	if !s.waitResponsive(p, queryTimeout) {
+		return errServerTimeout
 	}
 	return nil
 }
 
-// open lets applications in.
-func (a *agent) open(p *engine.Proc, term uint64) error {
-	if err := a.proven(p, term); err != nil {
+// unfence lets applications connect and write.
+func (a *agent) unfence(p *engine.Proc, term uint64) error {
+	if err := a.requireLease(p, term); err != nil {
 		return err
 	}
 	if a.disk.isDemoted(term) {
-		return errRefusal
+		return errRejected
 	}
 	s := a.server()
-	if !s.sql(p, lookTime) {
-		return errSlow
+	if !s.waitResponsive(p, queryTimeout) {
+		return errServerTimeout
 	}
 	s.readOnly, s.offline = false, false
-	s.seenReign = term
-	a.w.moment(serverOpens)
-	return a.proven(p, term)
+	s.writableTerm = term
+	a.w.trigger(serverUnfenced)
+	return a.requireLease(p, term)
 }
 
-// follow makes the server a closed replica: Follow of package repl.
-func (a *agent) follow(p *engine.Proc, v *snapshot, src *tablet, term uint64) error {
-	a.own = topov1.TabletType_TABLET_TYPE_REPLICA
+// becomeReplica turns the server into a read-only replica of src, as package repl does.
+func (a *agent) becomeReplica(p *engine.Proc, v *snapshot, src *tablet, term uint64) error {
+	a.ownType = topov1.TabletType_TABLET_TYPE_REPLICA
 	a.setFence("the shard's primary is " + src.alias)
 	acks := false
 	for _, alias := range durability.Ackers(v.keyspace, a.w.records(v), src.alias) {
 		acks = acks || alias == a.tab.alias
 	}
-	return a.replicate(p, src, acks, a.disk.held(term))
+	return a.replicate(p, src, acks, a.disk.receiverHeld(term))
 }
 
 func (a *agent) replicate(p *engine.Proc, src *tablet, acks, held bool) error {
 	s := a.server()
-	if !s.closed() {
+	if !s.fenced() {
 		if err := s.fence(p, 10*time.Second, true); err != nil {
 			return err
 		}
 	}
-	s.sourceSide = false
-	toggled := s.replicaSide != acks
-	s.replicaSide = acks
+	s.semiSyncSource = false
+	toggled := s.semiSyncReplica != acks
+	s.semiSyncReplica = acks
 	if s.source != src {
 		if err := a.attach(p, src); err != nil {
 			return err
 		}
-		if held { // the applier alone; nothing was received that it could throw away
+		if held { // start only the applier; there is no relay log to lose
 			s.applier = true
 		}
 	}
@@ -492,7 +493,7 @@ func (a *agent) replicate(p *engine.Proc, src *tablet, acks, held bool) error {
 	return nil
 }
 
-// attach points the server at a source that has all that it has.
+// attach points the server at src after checking for errant transactions.
 func (a *agent) attach(p *engine.Proc, src *tablet) error {
 	s := a.server()
 	if s.source != nil {
@@ -501,23 +502,23 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 			p.Until(10*time.Second, 20*time.Millisecond, func() bool { return !s.usable() || s.allApplied() })
 		}
 	}
-	extra := true
+	errant := true
 	for range 10 {
-		theirs, err := engine.Call(p, src.server.Actor, lookTime, func(*engine.Proc) (gtid.Position, error) { return src.server.written(), nil })
+		sourcePos, err := engine.Call(p, src.server.Actor, queryTimeout, func(*engine.Proc) (gtid.Position, error) { return src.server.written(), nil })
 		if err != nil {
 			return err
 		}
-		diff, err := s.executed().Subtract(theirs)
-		if extra = err != nil || !diff.Empty(); !extra {
+		diff, err := s.executed().Subtract(sourcePos)
+		if errant = err != nil || !diff.Empty(); !errant {
 			break
 		}
 		p.Sleep(250 * time.Millisecond)
 	}
-	if !s.sql(p, lookTime) {
-		return errSlow
+	if !s.waitResponsive(p, queryTimeout) {
+		return errServerTimeout
 	}
-	if extra {
-		return fmt.Errorf("it has transactions that its source lacks: %w", errRefusal)
+	if errant {
+		return fmt.Errorf("the server has errant transactions: %w", errRejected)
 	}
 	s.stopReplication()
 	s.setSource(src)

@@ -14,92 +14,90 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Bug is a mistake that is made on purpose, so that the simulator can be seen to find it. None touches the deciding code: they stand
-// around it, or in the models.
+// Bug is a deliberately injected bug that verifies that the simulator detects it. Bugs are injected in the models or in wrappers, never in the real decision code.
 type Bug string
 
-// The planted bugs.
+// Injectable bugs.
 const (
-	// bugIgnoresTerm: agents obey calls of reigns that are over, and confirm reigns that they have helped to end.
+	// bugIgnoresTerm makes agents accept RPCs from old terms and grant leases for terms that they have revoked.
 	bugIgnoresTerm Bug = "ignores-term"
-	// bugPromotesLess: the least advanced candidate reigns.
-	bugPromotesLess Bug = "promotes-less"
-	// bugUnknownIsFalse: what an agent does not report is read as zero.
+	// bugPromotesLeastAdvanced promotes the least advanced candidate.
+	bugPromotesLeastAdvanced Bug = "promotes-less"
+	// bugUnknownIsFalse treats fields that an agent does not report as zero.
 	bugUnknownIsFalse Bug = "unknown-is-false"
-	// bugFencesLate: the old primary is closed after the new one has opened.
+	// bugFencesLate fences the old primary only after the new one has become writable.
 	bugFencesLate Bug = "fences-late"
-	// bugSkipsLeaseWait: the end of the old reign is not waited for.
+	// bugSkipsLeaseWait does not wait for the old primary's lease to expire.
 	bugSkipsLeaseWait Bug = "skips-lease-wait"
-	// bugForgetsReceiver: one replica that does not answer is taken for one that has received nothing.
+	// bugForgetsReceiver assumes that an unreachable replica has received no transactions.
 	bugForgetsReceiver Bug = "forgets-receiver"
-	// bugAckWithoutData: a commit is acknowledged before a replica has it.
+	// bugAckWithoutData acknowledges a commit before any replica has received it.
 	bugAckWithoutData Bug = "ack-without-data"
-	// bugStopsApplierToo: both threads of a replica are stopped where only the receiver must be, which a MariaDB server answers by
-	// throwing away what it has not applied.
+	// bugStopsApplierToo stops both replication threads instead of only the receiver, which makes MariaDB discard its unapplied relay log.
 	bugStopsApplierToo Bug = "stops-applier-too"
-	// bugSleepsThrough: an agent's clock stands still with its host, so that it reigns on after a pause.
-	bugSleepsThrough Bug = "sleeps-through"
-	// bugNoProof: a primary is opened, and stays open, without a proof of its reign.
-	bugNoProof Bug = "no-proof"
-	// bugPromotesUnapplied: a replica is promoted before it has applied what it received.
+	// bugClockIgnoresPause stops the agent's clock during a host pause, so that the tablet remains primary afterward.
+	bugClockIgnoresPause Bug = "sleeps-through"
+	// bugServesWithoutLease makes a primary writable, and keeps it so, without confirming its leadership.
+	bugServesWithoutLease Bug = "no-proof"
+	// bugPromotesUnapplied promotes a replica before it has applied its relay log.
 	bugPromotesUnapplied Bug = "promotes-unapplied"
-	// bugReleasesBeforeCutting: commits that nobody acknowledged are let go while their clients are still there.
-	bugReleasesBeforeCutting Bug = "releases-before-cutting"
-	// bugOpensAtStart: a server is open to writes from its start.
-	bugOpensAtStart Bug = "opens-at-start"
-	// bugLocksApart: each recovery has a lock of its own and claims nothing, so that two control nodes work on the shard at once.
-	bugLocksApart Bug = "locks-apart"
-	// bugForgetsInheritance: the record does not say what a primary was chosen for, so that the former one's word counts for it.
-	bugForgetsInheritance Bug = "forgets-inheritance"
+	// bugUnblocksBeforeDisconnect unblocks semi-sync waiters while their clients are still connected.
+	bugUnblocksBeforeDisconnect Bug = "releases-before-cutting"
+	// bugWritableAtStart starts servers without a fence.
+	bugWritableAtStart Bug = "opens-at-start"
+	// bugPerRecoveryLock gives each recovery its own lock and no claim, so that two control nodes can act on the shard concurrently.
+	bugPerRecoveryLock Bug = "locks-apart"
+	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a later failover trusts the former primary's reported position.
+	bugOmitsPromotionPosition Bug = "forgets-inheritance"
 )
 
-// Bugs are all of them.
+// Bugs returns all injectable bugs.
 func Bugs() []Bug {
 	return []Bug{
-		bugIgnoresTerm, bugPromotesLess, bugUnknownIsFalse, bugFencesLate, bugSkipsLeaseWait, bugForgetsReceiver, bugAckWithoutData,
-		bugStopsApplierToo, bugSleepsThrough, bugNoProof, bugPromotesUnapplied, bugReleasesBeforeCutting, bugOpensAtStart, bugLocksApart,
-		bugForgetsInheritance,
+		bugIgnoresTerm, bugPromotesLeastAdvanced, bugUnknownIsFalse, bugFencesLate, bugSkipsLeaseWait, bugForgetsReceiver, bugAckWithoutData,
+		bugStopsApplierToo, bugClockIgnoresPause, bugServesWithoutLease, bugPromotesUnapplied, bugUnblocksBeforeDisconnect, bugWritableAtStart, bugPerRecoveryLock,
+		bugOmitsPromotionPosition,
 	}
 }
 
-// sleeper is an account of a lease by a clock that stands still while the program does.
-type sleeper struct {
+// pausingClock wraps the lease state machine with a clock that does not advance while the process is paused.
+type pausingClock struct {
 	*lease.Core
 	last, asleep lease.Instant
 }
 
-// Step is the core's.
-func (s *sleeper) Step(now lease.Instant, e lease.Event) []lease.Action {
+// Step implements leaseMachine.
+func (s *pausingClock) Step(now lease.Instant, e lease.Event) []lease.Action {
 	s.skip(now)
 	return s.Core.Step(now-s.asleep, e)
 }
 
-// Next is the core's.
-func (s *sleeper) Next() (lease.Instant, bool) {
+// Next implements leaseMachine.
+func (s *pausingClock) Next() (lease.Instant, bool) {
 	next, ok := s.Core.Next()
 	return next + s.asleep, ok
 }
 
-// Holds is the core's.
-func (s *sleeper) Holds(now lease.Instant, term uint64) bool {
+// Holds implements leaseMachine.
+func (s *pausingClock) Holds(now lease.Instant, term uint64) bool {
 	s.skip(now)
 	return s.Core.Holds(now-s.asleep, term)
 }
 
-func (s *sleeper) skip(now lease.Instant) {
+func (s *pausingClock) skip(now lease.Instant) {
 	if gap := now - s.last; s.last != 0 && gap > lease.Instant(1500*time.Millisecond) {
 		s.asleep += gap
 	}
 	s.last = now
 }
 
-// filled are reports in which every field that is absent says zero.
-func filled(in map[string]evidence.Observation) map[string]evidence.Observation {
+// withZeroDefaults returns a copy of the reports with every absent field set to zero.
+func withZeroDefaults(in map[string]evidence.Observation) map[string]evidence.Observation {
 	out := map[string]evidence.Observation{}
 	for alias, o := range in {
 		if o.Status != nil {
 			st := proto.CloneOf(o.Status)
-			fill(st.ProtoReflect())
+			setZeroDefaults(st.ProtoReflect())
 			o.Status = st
 		}
 		out[alias] = o
@@ -107,30 +105,30 @@ func filled(in map[string]evidence.Observation) map[string]evidence.Observation 
 	return out
 }
 
-func fill(m protoreflect.Message) {
+func setZeroDefaults(m protoreflect.Message) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		switch {
 		case f.IsList() || f.IsMap() || f.FullName() == "google.protobuf.Timestamp":
 		case f.Message() != nil && f.Message().FullName().Parent() == (&tabletv1.FullStatus{}).ProtoReflect().Descriptor().FullName().Parent():
-			fill(m.Mutable(f).Message())
+			setZeroDefaults(m.Mutable(f).Message())
 		case f.Message() == nil && !m.Has(f):
 			m.Set(f, f.Default())
 		}
 	}
 }
 
-// least is the promotable replica that has the least.
-func (w *world) least(s recovery.Shard, ev recovery.Evidence, plan recovery.Plan) string {
+// leastAdvanced returns the promotable replica with the lowest received position.
+func (w *world) leastAdvanced(s recovery.Shard, ev recovery.Evidence, plan recovery.Plan) string {
 	least := plan.New
-	for _, t := range w.all(w.tablet(plan.Old)) {
+	for _, t := range w.tabletsExcept(w.tablet(plan.Old)) {
 		mine, theirs := ev.Stopped[t.alias], ev.Stopped[least]
 		if s.Tablets[t.alias].Status == nil || mine.Received == nil || theirs.Received == nil {
 			continue
 		}
-		a, errA := gtid.Parse(w.family(), *mine.Received)
-		b, errB := gtid.Parse(w.family(), *theirs.Received)
+		a, errA := gtid.Parse(w.flavor(), *mine.Received)
+		b, errB := gtid.Parse(w.flavor(), *theirs.Received)
 		if errA == nil && errB == nil && gtid.Compare(a, b) == gtid.Behind {
 			least = t.alias
 		}
@@ -138,44 +136,44 @@ func (w *world) least(s recovery.Shard, ev recovery.Evidence, plan recovery.Plan
 	return least
 }
 
-// forgotten is what the planted bug believes of a replica that it could not stop.
-func forgotten() recovery.Received {
-	var nothing string
-	return recovery.Received{Received: &nothing, Applied: &nothing}
+// emptyProgress returns the position that bugForgetsReceiver assumes for a replica that could not be stopped.
+func emptyProgress() recovery.ReportedPosition {
+	var empty string
+	return recovery.ReportedPosition{Received: &empty, Applied: &empty}
 }
 
-// lastReported is what a status says of a replica whose receiver still runs.
-func lastReported(st *tabletv1.FullStatus) recovery.Received {
+// lastReported returns the positions in the status of a replica whose receiver is still running.
+func lastReported(st *tabletv1.FullStatus) recovery.ReportedPosition {
 	if st.GetServer() == nil || st.GetReplication() == nil {
-		return recovery.Received{Err: "it does not say"}
+		return recovery.ReportedPosition{Err: "position not reported"}
 	}
-	return recovery.Received{Received: st.Replication.Received, Applied: st.Server.Executed}
+	return recovery.ReportedPosition{Received: st.Replication.Received, Applied: st.Server.Executed}
 }
 
-// chooseUnfenced takes what was last reported for the truth.
+// chooseUnfenced selects a candidate from the last reported positions, without fencing the primary first.
 func (d *driver) chooseUnfenced() error {
 	rec, _, err := d.shard()
 	if err != nil {
 		return err
 	}
 	s := d.statuses(rec)
-	ev := recovery.Evidence{Stopped: map[string]recovery.Received{}}
+	ev := recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}}
 	for alias, t := range s.Tablets {
 		ev.Stopped[alias] = lastReported(t.Status)
 	}
 	plan, err := d.n.w.emergency(s, ev)
 	if err == nil {
-		d.chosen(plan)
+		d.recordPlan(plan)
 	}
 	return err
 }
 
-// fenceLate closes the old primary when the new one has opened.
+// fenceLate fences the old primary after the new one has become writable.
 func (d *driver) fenceLate() error {
 	alias, _ := d.text("old")
 	old := d.n.w.tablet(alias)
-	_, _ = engine.Call(d.p, old.server.Actor, fenceTime, func(q *engine.Proc) (struct{}, error) {
+	_, _ = engine.Call(d.p, old.server.Actor, fenceTimeout, func(q *engine.Proc) (struct{}, error) {
 		return struct{}{}, old.server.fence(q, time.Second, false)
-	}) // whether it can be reached or not
+	}) // best effort
 	return nil
 }

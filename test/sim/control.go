@@ -16,42 +16,41 @@ import (
 )
 
 const (
-	firstPause, lastPause = 200 * time.Millisecond, 5 * time.Second
-	// silence is how long a stream may say nothing before it is given up.
-	silence = 5 * time.Second
+	minReconnectDelay, maxReconnectDelay = 200 * time.Millisecond, 5 * time.Second
+	// streamIdleTimeout is how long a status stream may be idle before it is considered broken.
+	streamIdleTimeout = 5 * time.Second
 )
 
-// node is a control node: the real deciding core, on what the agents' streams, its own attempts and the topology tell it, and the
-// real machine of workflows.
+// node models a control node. It runs the real decision logic on status streams, probe results and the topology, and uses the real workflow state machine.
 type node struct {
 	*engine.Actor
 	w *world
 
-	// All is lost with the process.
+	// All remaining fields are reset when the process restarts.
 	view    *snapshot
 	viewAt  time.Time
-	book    *records.Book
+	history *records.History
 	state   decision.State
 	streams map[*tablet]*stream
-	tried   map[*tablet]contact
+	probes  map[*tablet]probeResult
 	probing map[*tablet]bool
 	work    engine.Signal
 	busy    map[string]bool
-	// own are the workflows that it has begun, seen when others came to stand as they do, registered until when it is certain to be so.
-	own        map[string]bool
-	seen       map[string]sighting
-	registered time.Time
-	// said is what was found at the last step, for people.
-	said []decision.Decided
+	// own holds the workflows that this node started. seen records when other workflows last changed. registeredUntil is how long the node's registration is guaranteed to last.
+	own             map[string]bool
+	seen            map[string]observedRevision
+	registeredUntil time.Time
+	// lastFindings holds the findings of the last analysis pass, for diagnostics.
+	lastFindings []decision.Decided
 }
 
-// stream is what a node hears of one agent.
+// stream is a node's status stream from one agent.
 type stream struct {
-	obs     evidence.Observation
-	life    int
-	pause   time.Duration
-	retryAt time.Duration
-	lastAt  time.Duration
+	obs         evidence.Observation
+	incarnation int
+	backoff     time.Duration
+	retryAt     time.Duration
+	lastAt      time.Duration
 }
 
 func newNode(w *world, name string) *node {
@@ -63,43 +62,43 @@ func newNode(w *world, name string) *node {
 func (n *node) start() {
 	*n = node{Actor: n.Actor, w: n.w}
 	n.Start()
-	n.streams, n.tried, n.probing, n.busy = map[*tablet]*stream{}, map[*tablet]contact{}, map[*tablet]bool{}, map[string]bool{}
-	n.own, n.seen = map[string]bool{}, map[string]sighting{}
+	n.streams, n.probes, n.probing, n.busy = map[*tablet]*stream{}, map[*tablet]probeResult{}, map[*tablet]bool{}, map[string]bool{}
+	n.own, n.seen = map[string]bool{}, map[string]observedRevision{}
 	n.w.etcd.watch(n.Actor, func(s *snapshot) {
 		n.view, n.viewAt = s, n.wall()
-		n.book = records.Read(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev}, n.book, n.wall())
+		n.history = records.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev}, n.history, n.wall())
 		n.work.Fire()
 	})
-	if n.w.spec.Shares {
+	if n.w.spec.ShardOwnership {
 		n.Spawn(n.register)
 	}
 	n.Spawn(n.decide)
 	n.Spawn(n.run)
 	for _, t := range n.w.tablets {
-		n.streams[t] = &stream{pause: firstPause}
-		n.Spawn(func(p *engine.Proc) { n.listen(p, t) })
+		n.streams[t] = &stream{backoff: minReconnectDelay}
+		n.Spawn(func(p *engine.Proc) { n.monitorStream(p, t) })
 	}
 }
 
 func (n *node) wall() time.Time { return n.Host.Wall(n.w.World) }
 
-// heard takes a status that came by a stream.
-func (n *node) heard(t *tablet, st *tabletv1.FullStatus) {
+// receiveStatus handles a status from an agent's stream.
+func (n *node) receiveStatus(t *tablet, st *tabletv1.FullStatus) {
 	s := n.streams[t]
 	if s == nil || s.obs.Unreachable != "" && n.w.Now() < s.retryAt {
-		return // there is no stream at the moment
+		return // the stream is waiting to reconnect
 	}
-	*s = stream{obs: evidence.Observation{Record: n.w.record(n.view, t.alias), Status: st, ReceivedAt: n.wall()}, life: t.agent.Life(), pause: firstPause, lastAt: n.w.Now()}
+	*s = stream{obs: evidence.Observation{Record: n.w.record(n.view, t.alias), Status: st, ReceivedAt: n.wall()}, incarnation: t.agent.Incarnation(), backoff: minReconnectDelay, lastAt: n.w.Now()}
 }
 
-// listen notices that a stream has broken.
-func (n *node) listen(p *engine.Proc, t *tablet) {
+// monitorStream detects a broken status stream and schedules reconnects.
+func (n *node) monitorStream(p *engine.Proc, t *tablet) {
 	for {
 		p.Sleep(100 * time.Millisecond)
 		s := n.streams[t]
 		linked := n.w.Linked(n.Host, t.agent.Host)
-		gone := linked && (!t.agent.Up() || t.agent.Life() != s.life && s.life != 0)
-		broken := s.obs.Unreachable == "" && (gone || s.obs.Status != nil && n.w.Now()-s.lastAt > silence)
+		gone := linked && (!t.agent.Up() || t.agent.Incarnation() != s.incarnation && s.incarnation != 0)
+		broken := s.obs.Unreachable == "" && (gone || s.obs.Status != nil && n.w.Now()-s.lastAt > streamIdleTimeout)
 		if !broken && (s.obs.Unreachable == "" || n.w.Now() < s.retryAt) {
 			continue
 		}
@@ -108,32 +107,32 @@ func (n *node) listen(p *engine.Proc, t *tablet) {
 		}
 		alive := linked && t.agent.Up() && !t.agent.Paused()
 		if alive && !broken {
-			continue // its next report comes in
+			continue // the next status reopens the stream
 		}
-		s.obs.Unreachable, s.obs.Refused, s.obs.TriedAt, s.life = "the stream broke", linked && !t.agent.Up(), n.wall(), 0
-		s.retryAt = n.w.Now() + s.pause
-		s.pause = min(2*s.pause, lastPause)
+		s.obs.Unreachable, s.obs.Refused, s.obs.TriedAt, s.incarnation = "the stream broke", linked && !t.agent.Up(), n.wall(), 0
+		s.retryAt = n.w.Now() + s.backoff
+		s.backoff = min(2*s.backoff, maxReconnectDelay)
 	}
 }
 
-// decide steps the deciding core, and has done what it asks for.
+// decide runs the decision logic in a loop and carries out its actions.
 func (n *node) decide(p *engine.Proc) {
 	for {
 		if n.view != nil {
-			elsewhere, patience := n.elsewhere()
-			in := decision.Input{Evidence: n.input(), Ledger: n.ledger(), Elsewhere: elsewhere, Patience: patience}
+			notOwnerReason, gracePeriod := n.deferToOwner()
+			in := decision.Input{Evidence: n.input(), History: n.recoveryHistory(), NotOwnerReason: notOwnerReason, TakeoverDelay: gracePeriod}
 			state, actions := n.w.step(n.state, in, n.wall())
-			n.state, n.said = state, actions.Findings
+			n.state, n.lastFindings = state, actions.Findings
 			for _, alias := range actions.Probe {
 				n.probe(n.w.tablet(alias))
 			}
-			if actions.Begin != nil {
-				n.Spawn(func(p *engine.Proc) { n.begin(p, actions.Begin) })
+			if actions.Start != nil {
+				n.Spawn(func(p *engine.Proc) { n.begin(p, actions.Start) })
 			}
 			p.Sleep(max(actions.Next.Sub(n.wall()), n.w.spec.StepEvery))
 			continue
 		}
-		p.Sleep(decision.Calm)
+		p.Sleep(decision.IdleInterval)
 	}
 }
 
@@ -143,12 +142,12 @@ func (n *node) probe(t *tablet) {
 	}
 	n.probing[t] = true
 	n.Spawn(func(p *engine.Proc) {
-		n.tried[t] = n.w.try(p, n.tried[t], t.server.Actor)
+		n.probes[t] = n.w.probe(p, n.probes[t], t.server.Actor)
 		n.probing[t] = false
 	})
 }
 
-// input is what the node knows.
+// input returns the node's current evidence.
 func (n *node) input() evidence.Input {
 	in := evidence.Input{
 		Observer: n.Name, Release: release, Keyspace: n.view.keyspace, Shard: n.view.shard, Tablets: n.view.tablets, RecordsAt: n.viewAt,
@@ -159,32 +158,32 @@ func (n *node) input() evidence.Input {
 			in.Reports[t.alias] = s.obs
 		}
 	}
-	for t, c := range n.tried {
-		if c.standing != 0 {
+	for t, c := range n.probes {
+		if c.reachability != 0 {
 			at := n.wall().Add(c.at - n.w.Now())
-			in.Servers[t.alias] = fact.Known(evidence.Contact{Standing: evidence.Standing(c.standing), Since: at}, at, n.Name)
+			in.Servers[t.alias] = fact.Known(evidence.Contact{Reachability: evidence.Reachability(c.reachability), Since: at}, at, n.Name)
 		}
 	}
 	return in
 }
 
-// ledger is what is written down of recoveries.
-func (n *node) ledger() recovery.Ledger {
-	past := n.book.Past(keyspaceName, shardName, nil)
-	l := recovery.Ledger{
+// recoveryHistory returns the recorded past and running recoveries.
+func (n *node) recoveryHistory() recovery.History {
+	past := n.history.Past(keyspaceName, shardName, nil)
+	l := recovery.History{
 		Policy: fact.Known(recovery.Policy{}, n.viewAt, "topology"), Past: fact.Known(past, n.viewAt, "topology"),
-		Running: fact.Known(n.book.Running(keyspaceName, shardName), n.viewAt, "topology"), Copying: n.book.Copying(),
+		Running: fact.Known(n.history.Running(keyspaceName, shardName), n.viewAt, "topology"), Copying: n.history.Copying(),
 	}
 	l.Running = l.Running.Fresh(n.wall(), evidence.RecordsMaxAge)
 	return l
 }
 
-// acted says whether a finding was acted upon lately, for a run's log.
+// findings returns the latest findings with their policy decisions, for the run log.
 func (n *node) findings() []string {
 	var out []string
-	for _, d := range n.said {
-		if d.Verdict != analysis.Unclear {
-			out = append(out, d.Key()+": "+d.Ruling.Why)
+	for _, d := range n.lastFindings {
+		if d.Status != analysis.Unclear {
+			out = append(out, d.Key()+": "+d.Decision.Reason)
 		}
 	}
 	return slices.Compact(out)

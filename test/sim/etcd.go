@@ -16,24 +16,23 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// askEtcd is how long a client waits for an answer of etcd.
-const askEtcd = 800 * time.Millisecond
+// etcdTimeout is how long a client waits for a response from etcd.
+const etcdTimeout = 800 * time.Millisecond
 
-// errAway is etcd's silence: nobody knows whether the request was carried out.
-var errAway = errors.New("etcd does not answer")
+// errEtcdUnavailable indicates an etcd timeout. The outcome of the request is unknown.
+var errEtcdUnavailable = errors.New("etcd is not responding")
 
-// etcd is a linearizable store with leases and watches. Its members are one actor: what happens to them shows as time in which
-// nobody is answered, after which leases live on, as they do under a new leader.
+// etcd models a linearizable store with leases and watches as a single actor. Member failures appear as outages. Leases survive an outage, as they do after a leader election.
 type etcd struct {
 	w     *world
 	actor *engine.Actor
-	// awayUntil is when it answers again.
-	awayUntil time.Duration
-	rev       int64
-	kvs       map[string]topo.KV
-	leases    map[topo.LeaseID]*grant
-	watchers  []*watcher
-	seen      *snapshot
+	// outageUntil is when the current outage ends.
+	outageUntil time.Duration
+	rev         int64
+	kvs         map[string]topo.KV
+	leases      map[topo.LeaseID]*grant
+	watchers    []*watcher
+	cached      *snapshot
 }
 
 type grant struct {
@@ -41,7 +40,7 @@ type grant struct {
 	end time.Duration
 }
 
-// snapshot is what all records of the shard say at a revision. Everybody shares it: it is never changed.
+// snapshot holds all records of the shard at one revision. It is shared and immutable.
 type snapshot struct {
 	rev      int64
 	keyspace *topov1.Keyspace
@@ -51,16 +50,16 @@ type snapshot struct {
 	open     []topo.WorkflowEntry
 	finished []topo.Finished
 	claims   map[string]string
-	// nodes are the control nodes that are registered.
+	// nodes lists the registered control nodes.
 	nodes []string
 }
 
-// watcher is told of every change, in order, for as long as its actor lives.
+// watcher is notified of changes in order until its actor is killed.
 type watcher struct {
-	actor *engine.Actor
-	life  int
-	told  int64
-	tell  func(*snapshot)
+	actor       *engine.Actor
+	incarnation int
+	lastRev     int64
+	callback    func(*snapshot)
 }
 
 func newEtcd(w *world) *etcd {
@@ -71,20 +70,20 @@ func newEtcd(w *world) *etcd {
 	return e
 }
 
-// away makes etcd silent for a while. Leases are granted anew afterwards.
-func (e *etcd) away(d time.Duration) {
-	e.awayUntil = max(e.awayUntil, e.w.Now()+d)
+// startOutage makes etcd unresponsive for d. Lease TTLs restart when the outage ends.
+func (e *etcd) startOutage(d time.Duration) {
+	e.outageUntil = max(e.outageUntil, e.w.Now()+d)
 	for _, g := range e.leases {
-		g.end = max(g.end, e.awayUntil+g.ttl)
+		g.end = max(g.end, e.outageUntil+g.ttl)
 	}
 }
 
-func (e *etcd) isAway() bool { return e.w.Now() < e.awayUntil }
+func (e *etcd) unavailable() bool { return e.w.Now() < e.outageUntil }
 
-// expire deletes what hangs on leases that have ended; it looks twice a second, as etcd does.
+// expire deletes the keys of expired leases. Like etcd, it checks twice per second.
 func (e *etcd) expire() {
 	e.w.After(500*time.Millisecond, e.expire)
-	if e.isAway() {
+	if e.unavailable() {
 		return
 	}
 	var ended []topo.LeaseID
@@ -109,7 +108,7 @@ func (e *etcd) revoke(id topo.LeaseID) {
 		if kv.Lease == id {
 			ops = append(ops, topo.Op{Key: key, Delete: true})
 			if strings.HasPrefix(key, "leases/") {
-				e.w.moment(leaseEnds)
+				e.w.trigger(leaseExpired)
 			}
 		}
 	}
@@ -118,7 +117,7 @@ func (e *etcd) revoke(id topo.LeaseID) {
 	}
 }
 
-// txn is the store's one way to change it.
+// txn applies ops if all comparisons hold.
 func (e *etcd) txn(cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	for _, c := range cmps {
 		if e.kvs[c.Key].ModRevision != c.Revision {
@@ -143,38 +142,38 @@ func (e *etcd) commit(ops []topo.Op) {
 			e.kvs[op.Key] = topo.KV{Key: op.Key, Value: op.Value, ModRevision: e.rev, Lease: op.Lease}
 		}
 	}
-	e.seen = nil
+	e.cached = nil
 	for _, wa := range e.watchers {
 		e.notify(wa)
 	}
 }
 
-// notify sends a watcher the present state. What is lost on the way is sent again by expire.
+// notify sends the current state to a watcher. expire resends it in case the message was lost.
 func (e *etcd) notify(wa *watcher) {
-	if !wa.actor.Up() || wa.actor.Life() != wa.life || e.isAway() || !e.w.Linked(e.actor.Host, wa.actor.Host) {
+	if !wa.actor.Up() || wa.actor.Incarnation() != wa.incarnation || e.unavailable() || !e.w.Linked(e.actor.Host, wa.actor.Host) {
 		return
 	}
 	s := e.snapshot()
 	e.w.Send(e.actor.Host, wa.actor, func() {
-		if s.rev >= wa.told {
-			wa.told = s.rev
-			wa.tell(s)
+		if s.rev >= wa.lastRev {
+			wa.lastRev = s.rev
+			wa.callback(s)
 		}
 	})
 }
 
-// watch tells an actor of the records, now and after each change, until it dies.
-func (e *etcd) watch(a *engine.Actor, tell func(*snapshot)) {
-	e.watchers = slices.DeleteFunc(e.watchers, func(wa *watcher) bool { return wa.life != wa.actor.Life() })
-	wa := &watcher{actor: a, life: a.Life(), tell: tell}
+// watch sends the records to an actor now and after each change, until the actor is killed.
+func (e *etcd) watch(a *engine.Actor, callback func(*snapshot)) {
+	e.watchers = slices.DeleteFunc(e.watchers, func(wa *watcher) bool { return wa.incarnation != wa.actor.Incarnation() })
+	wa := &watcher{actor: a, incarnation: a.Incarnation(), callback: callback}
 	e.watchers = append(e.watchers, wa)
 	e.notify(wa)
 }
 
 // snapshot decodes the records, once for each revision.
 func (e *etcd) snapshot() *snapshot {
-	if e.seen != nil {
-		return e.seen
+	if e.cached != nil {
+		return e.cached
 	}
 	s := &snapshot{rev: e.rev, claims: map[string]string{}}
 	for _, kv := range e.list("") {
@@ -193,11 +192,11 @@ func (e *etcd) snapshot() *snapshot {
 			s.finished = append(s.finished, topo.Finished{Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision})
 		case strings.HasPrefix(key, "workflows/claims/"):
 			s.claims[strings.TrimPrefix(key, "workflows/claims/")] = string(kv.Value)
-		case strings.HasPrefix(key, nodeKeys):
+		case strings.HasPrefix(key, nodesPrefix):
 			s.nodes = append(s.nodes, string(kv.Value))
 		}
 	}
-	e.seen = s
+	e.cached = s
 	return s
 }
 
@@ -218,38 +217,38 @@ func decode[T any, M interface {
 }](kv topo.KV) *T {
 	rec := M(new(T))
 	if err := proto.Unmarshal(kv.Value, rec); err != nil {
-		panic(fmt.Sprintf("the record at %s cannot be decoded: %v", kv.Key, err)) // only this program writes records
+		panic(fmt.Sprintf("the record at %s cannot be decoded: %v", kv.Key, err)) // only the simulator writes records
 	}
 	return rec
 }
 
-// client is the etcd that a process sees: the store below the real records of package topo.
+// client implements topo.Store for one simulated process, so that it can use the real package topo.
 type client struct {
 	e *etcd
 	p *engine.Proc
 }
 
-// topology is the typed records as a process reaches them.
+// topology returns a topo.Topo that sends its requests from process p.
 func (w *world) topology(p *engine.Proc) *topo.Topo { return topo.New(&client{w.etcd, p}) }
 
-// ask carries a request to etcd and its answer back.
-func ask[T any](c *client, do func() (T, error)) (T, error) {
-	v, err := engine.Call(c.p, c.e.actor, askEtcd, func(q *engine.Proc) (T, error) {
-		if !q.Until(askEtcd, 50*time.Millisecond, func() bool { return !c.e.isAway() }) {
+// callEtcd runs a request on etcd over the simulated network.
+func callEtcd[T any](c *client, do func() (T, error)) (T, error) {
+	v, err := engine.Call(c.p, c.e.actor, etcdTimeout, func(q *engine.Proc) (T, error) {
+		if !q.Until(etcdTimeout, 50*time.Millisecond, func() bool { return !c.e.unavailable() }) {
 			var none T
-			return none, errAway
+			return none, errEtcdUnavailable
 		}
 		return do()
 	})
-	if errors.Is(err, engine.ErrSilent) || errors.Is(err, engine.ErrRefused) {
-		err = errAway
+	if errors.Is(err, engine.ErrTimeout) || errors.Is(err, engine.ErrRefused) {
+		err = errEtcdUnavailable
 	}
 	return v, err
 }
 
-// Get is the store's.
+// Get implements topo.Store.
 func (c *client) Get(_ context.Context, key string) (topo.KV, error) {
-	return ask(c, func() (topo.KV, error) {
+	return callEtcd(c, func() (topo.KV, error) {
 		kv, ok := c.e.kvs[key]
 		if !ok {
 			return kv, topo.ErrNotFound
@@ -258,20 +257,20 @@ func (c *client) Get(_ context.Context, key string) (topo.KV, error) {
 	})
 }
 
-// List is the store's.
+// List implements topo.Store.
 func (c *client) List(_ context.Context, prefix string) ([]topo.KV, int64, error) {
-	kvs, err := ask(c, func() ([]topo.KV, error) { return c.e.list(prefix), nil })
+	kvs, err := callEtcd(c, func() ([]topo.KV, error) { return c.e.list(prefix), nil })
 	return kvs, c.e.rev, err
 }
 
-// Txn is the store's.
+// Txn implements topo.Store.
 func (c *client) Txn(_ context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
-	return ask(c, func() (int64, error) { return c.e.txn(cmps, ops) })
+	return callEtcd(c, func() (int64, error) { return c.e.txn(cmps, ops) })
 }
 
-// Grant is the store's.
+// Grant implements topo.Store.
 func (c *client) Grant(_ context.Context, ttl time.Duration) (topo.LeaseID, error) {
-	return ask(c, func() (topo.LeaseID, error) {
+	return callEtcd(c, func() (topo.LeaseID, error) {
 		c.e.rev++
 		id := topo.LeaseID(c.e.rev)
 		c.e.leases[id] = &grant{ttl: ttl, end: c.e.w.Now() + ttl}
@@ -279,9 +278,9 @@ func (c *client) Grant(_ context.Context, ttl time.Duration) (topo.LeaseID, erro
 	})
 }
 
-// KeepAlive is the store's.
+// KeepAlive implements topo.Store.
 func (c *client) KeepAlive(_ context.Context, id topo.LeaseID) (time.Duration, error) {
-	return ask(c, func() (time.Duration, error) {
+	return callEtcd(c, func() (time.Duration, error) {
 		g := c.e.leases[id]
 		if g == nil {
 			return 0, topo.ErrNotFound
@@ -291,9 +290,9 @@ func (c *client) KeepAlive(_ context.Context, id topo.LeaseID) (time.Duration, e
 	})
 }
 
-// TimeToLive is the store's.
+// TimeToLive implements topo.Store.
 func (c *client) TimeToLive(_ context.Context, id topo.LeaseID) (left, granted time.Duration, err error) {
-	g, err := ask(c, func() (grant, error) {
+	g, err := callEtcd(c, func() (grant, error) {
 		if g := c.e.leases[id]; g != nil {
 			return *g, nil
 		}
@@ -302,19 +301,19 @@ func (c *client) TimeToLive(_ context.Context, id topo.LeaseID) (left, granted t
 	return g.end - c.e.w.Now(), g.ttl, err
 }
 
-// Revoke is the store's.
+// Revoke implements topo.Store.
 func (c *client) Revoke(_ context.Context, id topo.LeaseID) error {
-	_, err := ask(c, func() (struct{}, error) {
+	_, err := callEtcd(c, func() (struct{}, error) {
 		c.e.revoke(id)
 		return struct{}{}, nil
 	})
 	return err
 }
 
-// Watch is the store's; processes here are told by etcd.watch instead.
+// Watch is not supported. Simulated processes use etcd.watch instead.
 func (c *client) Watch(context.Context, string, int64) (<-chan []topo.Event, error) {
-	return nil, errors.New("a simulated client has no channels")
+	return nil, errors.New("the simulated client does not support Watch")
 }
 
-// Close is the store's.
+// Close implements topo.Store.
 func (c *client) Close() error { return nil }

@@ -7,23 +7,23 @@ import (
 )
 
 const (
-	statementTime = 3 * time.Second
-	writers       = 2
+	statementTimeout = 3 * time.Second
+	writers          = 2
 )
 
-// gateway sends writes and strong reads of its clients to the primary that it knows of.
+// gateway models a gateway that sends its clients' writes and strong reads to the last known primary.
 type gateway struct {
 	*engine.Actor
 	w    *world
 	view *snapshot
-	// conn is a connection to a server, by tablet, with the server's life in which it was made.
+	// conn holds one pooled connection per tablet, tagged with the server's incarnation.
 	conn map[*tablet]*pooled
 }
 
 type pooled struct {
-	session *session
-	life    int
-	term    uint64
+	session     *session
+	incarnation int
+	term        uint64
 }
 
 func newGateway(w *world, name string) *gateway {
@@ -50,26 +50,26 @@ func (g *gateway) client(p *engine.Proc, statement func(*engine.Proc, *tablet, u
 	}
 }
 
-// session is the gateway's connection to a server, at the server's side. One of an older term is given to nobody.
+// session returns the server side of the gateway's connection. Connections from an older term are never reused.
 func (g *gateway) session(t *tablet, term uint64) (*session, error) {
 	c := g.conn[t]
-	if c != nil && c.life == t.server.Life() && !c.session.cut && c.term == term {
+	if c != nil && c.incarnation == t.server.Incarnation() && !c.session.killed && c.term == term {
 		return c.session, nil
 	}
 	s, err := t.server.login()
 	if err != nil {
 		return nil, err
 	}
-	if t.server.closed() {
-		return nil, errReadOnly // a primary that is closed gives no connection, not even for reads
+	if t.server.fenced() {
+		return nil, errReadOnly // a fenced primary gets no new connections, even for reads
 	}
-	g.conn[t] = &pooled{session: s, life: t.server.Life(), term: term}
+	g.conn[t] = &pooled{session: s, incarnation: t.server.Incarnation(), term: term}
 	return s, nil
 }
 
 func (g *gateway) write(p *engine.Proc, t *tablet, term uint64) {
-	id := g.w.ledger.next()
-	_, err := engine.Call(p, t.server.Actor, statementTime, func(q *engine.Proc) (struct{}, error) {
+	id := g.w.history.next()
+	_, err := engine.Call(p, t.server.Actor, statementTimeout, func(q *engine.Proc) (struct{}, error) {
 		conn, err := g.session(t, term)
 		if err != nil {
 			return struct{}{}, err
@@ -81,30 +81,30 @@ func (g *gateway) write(p *engine.Proc, t *tablet, term uint64) {
 			outcome, ended = err, true
 			answered.Fire()
 		})
-		for !ended && !q.Late() {
-			q.Wait(&answered, statementTime)
+		for !ended && !q.DeadlineExceeded() {
+			q.Wait(&answered, statementTimeout)
 		}
 		if !ended {
-			return struct{}{}, engine.ErrSilent
+			return struct{}{}, engine.ErrTimeout
 		}
 		return struct{}{}, outcome
 	})
 	if err == nil {
-		g.w.ledger.answered++
-		g.w.judge.wroteAt = g.w.Now()
+		g.w.history.responses++
+		g.w.checker.wroteAt = g.w.Now()
 	}
 }
 
 // read is a strong read: it must see every write that was acknowledged before it began.
 func (g *gateway) read(p *engine.Proc, t *tablet, term uint64) {
-	before := len(g.w.ledger.acked)
-	got, err := engine.Call(p, t.server.Actor, statementTime, func(*engine.Proc) ([]*txn, error) {
+	before := len(g.w.history.acked)
+	got, err := engine.Call(p, t.server.Actor, statementTimeout, func(*engine.Proc) ([]*txn, error) {
 		if _, err := g.session(t, term); err != nil {
 			return nil, err
 		}
-		return t.server.log[:t.server.visible:t.server.visible], nil
+		return t.server.binlog[:t.server.visible:t.server.visible], nil
 	})
 	if err == nil {
-		g.w.judge.read(g, t, got, before)
+		g.w.checker.checkRead(g, t, got, before)
 	}
 }

@@ -7,62 +7,66 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/share"
 )
 
-// Moments from which faults may count, besides the beginnings and ends of steps.
+// Events that can trigger a fault, in addition to the start and end of each step.
 const (
-	leaseEnds    = "lease-ends"    // etcd gives up the lease of a reign
-	serverCloses = "server-closes" // a server is made read-only
-	serverOpens  = "server-opens"  // a server lets applications in as a primary
+	leaseExpired   = "lease-ends"    // etcd deletes the primary lease
+	serverFenced   = "server-closes" // a server is made read-only
+	serverUnfenced = "server-opens"  // a primary becomes writable
 )
 
-// moments are those that are drawn: around the steps at which reigns end and begin more often than elsewhere.
-var moments = []string{
-	begins("survey"), begins("revoke"), begins("revoke"), ends("revoke"), ends("revoke"), begins("catch up"), ends("catch up"), begins("demote"), begins("demote"),
-	ends("demote"), begins("swap record"), ends("swap record"), ends("swap record"), begins("establish"), ends("establish"), begins("repair"), ends("repair"),
-	leaseEnds, leaseEnds, serverCloses, serverOpens,
+// triggers lists the events that Generate chooses from. Steps that end or start a primary term are repeated to give them more weight.
+var triggers = []string{
+	stepStart("survey"), stepStart("revoke"), stepStart("revoke"), stepEnd("revoke"), stepEnd("revoke"), stepStart("catch up"), stepEnd("catch up"), stepStart("demote"), stepStart("demote"),
+	stepEnd("demote"), stepStart("swap record"), stepEnd("swap record"), stepEnd("swap record"), stepStart("establish"), stepEnd("establish"), stepStart("repair"), stepEnd("repair"),
+	leaseExpired, leaseExpired, serverFenced, serverUnfenced,
 }
 
-// begins and ends are the moments of a step, by its name.
-func begins(step string) string { return strings.ReplaceAll(step, " ", "-") + "-begins" }
-func ends(step string) string   { return strings.ReplaceAll(step, " ", "-") + "-ends" }
+// stepStart and stepEnd return the trigger names of a step.
+func stepStart(step string) string { return strings.ReplaceAll(step, " ", "-") + "-begins" }
+func stepEnd(step string) string   { return strings.ReplaceAll(step, " ", "-") + "-ends" }
 
-// moment has those faults happen that have waited for it.
-func (w *world) moment(name string) {
+// trigger schedules the faults that are waiting for the named event.
+func (w *world) trigger(name string) {
 	w.waiting = slices.DeleteFunc(w.waiting, func(f Fault) bool {
 		if f.On != name {
 			return false
 		}
-		w.troubleUntil(w.Now() + f.At + f.For)
-		w.After(f.At, func() { w.strike(w.resolve(f)) })
+		w.extendFaultPeriod(w.Now() + f.At + f.For)
+		w.After(f.At, func() { w.inject(w.resolve(f)) })
 		return true
 	})
 }
 
-// resolve says who has the roles in which a fault speaks: the primary of the record, the server that was chosen last to follow it,
-// another one than both, the control node that acted last, and the one that owns the shard.
+// resolve replaces the roles in a fault's targets with names:
+//   - primary: the primary in the shard record
+//   - chosen: the most recently selected candidate
+//   - other: a tablet that is neither of these
+//   - acting: the control node that ran the last step
+//   - owner: the control node that owns the shard
 func (w *world) resolve(f Fault) Fault {
 	primary := w.etcd.snapshot().shard.GetPrimary()
-	f.Who = slices.Clone(f.Who)
-	for i, who := range f.Who {
-		switch who {
+	f.Targets = slices.Clone(f.Targets)
+	for i, target := range f.Targets {
+		switch target {
 		case "primary":
-			f.Who[i] = primary
+			f.Targets[i] = primary
 		case "chosen":
-			f.Who[i] = w.other(primary, "")
+			f.Targets[i] = w.other(primary, "")
 			if w.chosen != "" {
-				f.Who[i] = w.chosen
+				f.Targets[i] = w.chosen
 			}
 		case "other":
-			f.Who[i] = w.other(primary, w.chosen)
+			f.Targets[i] = w.other(primary, w.chosen)
 		case "acting":
-			f.Who[i] = w.acting
+			f.Targets[i] = w.acting
 		case "owner":
-			f.Who[i] = share.Owner(w.watchers(), keyspaceName+"/"+shardName)
+			f.Targets[i] = share.Owner(w.nodeNames(), keyspaceName+"/"+shardName)
 		}
 	}
 	return f
 }
 
-// other is the first tablet that is neither of two, or the last if there is none.
+// other returns the first tablet other than the two given, or the last tablet if there is none.
 func (w *world) other(one, two string) string {
 	for _, t := range w.tablets {
 		if t.alias != one && t.alias != two {

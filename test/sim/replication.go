@@ -9,41 +9,43 @@ import (
 )
 
 const (
-	// heartbeat is the pause between a source's heartbeats, netTimeout when a receiver gives a silent one up, reconnect its pause.
-	heartbeat  = 500 * time.Millisecond
-	netTimeout = 2 * time.Second
-	reconnect  = time.Second
+	// heartbeat is the source's heartbeat period. A receiver drops an idle connection after netTimeout and retries every reconnectDelay.
+	heartbeat      = 500 * time.Millisecond
+	netTimeout     = 2 * time.Second
+	reconnectDelay = time.Second
 )
 
 var errDiverged = errors.New("not in the source's binlog")
 
-// dump is a source's side of a receiver that is connected.
+// dump models the source's dump thread for one connected receiver.
 type dump struct {
-	// next is the place of the next transaction to send, got that of the next to arrive.
+	// next is the binlog index of the next transaction to send, and got the index of the next one to arrive.
 	next, got int
 	semi      bool
-	// live says that the receiver knows of the connection.
+	// live is true once the receiver has completed the connection.
 	live bool
-	// due is when the last message arrives: messages on one connection don't overtake each other.
+	// due is the arrival time of the last message. It keeps the messages of a connection in order.
 	due time.Duration
 }
 
-// receiver is a replica's thread that gets transactions.
+// receiver models a replica's receiver (I/O) thread.
 type receiver struct {
 	running bool
 	proc    *engine.Proc
-	// stream is the connection, nil while there is none; from is whose.
-	stream *dump
-	from   *server
-	heard  time.Duration // when something last came, by simulated time
-	errno  uint32
-	text   string
+	// stream is the current connection, or nil. from is the server at its other end.
+	stream      *dump
+	from        *server
+	lastEventAt time.Duration // in simulated time
+	errno       uint32
+	text        string
 }
 
-// of says whether the receiver is connected by this stream.
-func (r receiver) of(s *server, d *dump) bool { return r.running && r.from == s && r.stream == d }
+// connectedVia reports whether the receiver is connected to s through d.
+func (r receiver) connectedVia(s *server, d *dump) bool {
+	return r.running && r.from == s && r.stream == d
+}
 
-// state is the word that servers use.
+// state returns the value of Replica_IO_Running.
 func (r receiver) state() string {
 	switch {
 	case r.stream != nil:
@@ -54,16 +56,16 @@ func (r receiver) state() string {
 	return "No"
 }
 
-// startReceiver starts the receiver, if there is a source and it does not run.
+// startReceiver starts the receiver if a source is configured and it is not already running.
 func (s *server) startReceiver() {
 	if s.source == nil || s.receiver.running {
 		return
 	}
-	s.receiver = receiver{running: true, heard: s.w.Now()}
+	s.receiver = receiver{running: true, lastEventAt: s.w.Now()}
 	s.receiver.proc = s.Spawn(s.receive)
 }
 
-// stopReceiver ends it; what was received stays to be applied.
+// stopReceiver stops the receiver and keeps the relay log.
 func (s *server) stopReceiver() {
 	if p := s.receiver.proc; p != nil && s.receiver.running {
 		s.disconnect()
@@ -81,7 +83,7 @@ func (s *server) disconnect() {
 	}
 }
 
-// startApplier starts the applier. On MariaDB what was received is thrown away when both threads had stopped.
+// startApplier starts the applier. MariaDB discards the relay log if both threads were stopped.
 func (s *server) startApplier() {
 	if s.source == nil || s.applier {
 		return
@@ -107,7 +109,7 @@ func (s *server) stopReplication() {
 	}
 }
 
-// setSource points the server at another; both threads must have been stopped.
+// setSource changes the replication source. Both threads must be stopped.
 func (s *server) setSource(t *tablet) {
 	if s.mariadb {
 		s.dropRelay()
@@ -115,26 +117,26 @@ func (s *server) setSource(t *tablet) {
 	s.source = t
 }
 
-// forgetSource makes it a server that replicates from nobody.
-func (s *server) forgetSource() {
+// resetReplica stops replication and removes the source configuration.
+func (s *server) resetReplica() {
 	s.stopReplication()
 	s.source, s.relay = nil, nil
 }
 
-// receive is the receiver's thread.
+// receive is the main loop of the receiver.
 func (s *server) receive(p *engine.Proc) {
 	for {
 		src := s.source.server
 		d, err := engine.Call(p, src.Actor, time.Second, func(*engine.Proc) (*dump, error) { return src.connect(s) })
 		switch {
 		case err == nil:
-			s.receiver.stream, s.receiver.from, s.receiver.heard = d, src, s.w.Now()
+			s.receiver.stream, s.receiver.from, s.receiver.lastEventAt = d, src, s.w.Now()
 			s.receiver.errno, s.receiver.text = 0, ""
 			d.live = true
 			if s.mariadb {
 				s.received = s.receivedUpTo()
 			}
-			src.feed()
+			src.sendBinlog()
 			s.listen(p, src, d)
 			s.disconnect()
 			p.Sleep(50 * time.Millisecond)
@@ -148,55 +150,54 @@ func (s *server) receive(p *engine.Proc) {
 		default:
 			s.receiver.errno, s.receiver.text = 2003, "error connecting to source: Can't connect to server (110)"
 		}
-		p.Sleep(reconnect)
+		p.Sleep(reconnectDelay)
 	}
 }
 
-// receivedUpTo is where a receiver of MariaDB goes on: after what waits to be applied.
+// receivedUpTo returns the position at which a MariaDB receiver resumes, which is the end of its relay log.
 func (s *server) receivedUpTo() gtid.Position {
 	if n := len(s.relay); n > 0 {
-		return gtid.OfDomains(gtid.Domains{}.Add(s.relay[n-1].triple()))
+		return gtid.FromDomains(gtid.Domains{}.Add(s.relay[n-1].triple()))
 	}
 	return s.executed()
 }
 
-// listen waits on a connection until it is gone, or nothing came for too long. Heartbeats are not sent one by one: whether one would
-// have come is looked at.
+// listen blocks until the connection breaks or times out. Instead of simulating each heartbeat, it checks whether one would have arrived.
 func (s *server) listen(p *engine.Proc, src *server, d *dump) {
-	life := src.Life()
+	incarnation := src.Incarnation()
 	for {
 		p.Sleep(heartbeat)
 		linked := s.w.Linked(src.Host, s.Host)
-		if linked && (!src.Up() || src.Life() != life) {
+		if linked && (!src.Up() || src.Incarnation() != incarnation) {
 			s.receiver.errno, s.receiver.text = 2013, "Lost connection to server during query"
 			return
 		}
 		if linked && !src.Paused() && src.dumps[s] == d {
-			s.receiver.heard = s.w.Now()
-			src.feed()
+			s.receiver.lastEventAt = s.w.Now()
+			src.sendBinlog()
 		}
 		if src.dumps[s] != d && linked {
 			return
 		}
-		if s.w.Now()-s.receiver.heard > netTimeout {
+		if s.w.Now()-s.receiver.lastEventAt > netTimeout {
 			s.receiver.errno, s.receiver.text = 2013, "Lost connection to server during query"
 			return
 		}
 	}
 }
 
-// connect is a source's answer to a receiver: where to begin.
+// connect accepts a replica's connection on the source and determines where the dump starts.
 func (s *server) connect(r *server) (*dump, error) {
 	have := map[*txn]bool{}
-	for _, t := range r.log {
+	for _, t := range r.binlog {
 		have[t] = true
 	}
 	for _, t := range r.relay {
 		have[t] = true
 	}
-	d := &dump{semi: r.replicaSide}
-	for d.next < len(s.log) && have[s.log[d.next]] {
-		delete(have, s.log[d.next])
+	d := &dump{semi: r.semiSyncReplica}
+	for d.next < len(s.binlog) && have[s.binlog[d.next]] {
+		delete(have, s.binlog[d.next])
 		d.next++
 	}
 	if s.mariadb && len(have) > 0 {
@@ -207,41 +208,41 @@ func (s *server) connect(r *server) (*dump, error) {
 	return d, nil
 }
 
-// feed sends what replicas do not have yet.
-func (s *server) feed() {
+// sendBinlog sends new transactions to the connected replicas.
+func (s *server) sendBinlog() {
 	for _, t := range s.w.tablets {
 		r := t.server
 		d := s.dumps[r]
-		if d == nil || !d.live || d.next >= len(s.log) || !s.usable() || !s.w.Linked(s.Host, r.Host) {
+		if d == nil || !d.live || d.next >= len(s.binlog) || !s.usable() || !s.w.Linked(s.Host, r.Host) {
 			continue
 		}
-		from, upTo := d.next, len(s.log)
-		batch := s.log[from:upTo:upTo]
+		from, upTo := d.next, len(s.binlog)
+		batch := s.binlog[from:upTo:upTo]
 		d.next = upTo
 		d.due = max(d.due, s.w.Now()+s.w.Delay(s.Host, r.Host))
 		s.w.After(d.due-s.w.Now(), func() {
 			if from != d.got || !s.w.Linked(s.Host, r.Host) {
-				d.next = d.got // it is sent again when the network is back
+				d.next = d.got // resent when the network recovers
 				return
 			}
 			d.got = upTo
-			r.After(0, func() { r.take(s, d, batch, upTo) })
+			r.After(0, func() { r.receiveBatch(s, d, batch, upTo) })
 		})
 	}
 }
 
-// take receives transactions and acknowledges them.
-func (r *server) take(s *server, d *dump, batch []*txn, upTo int) {
-	if !r.receiver.of(s, d) {
+// receiveBatch appends transactions to the relay log and sends the semi-sync ACK.
+func (r *server) receiveBatch(s *server, d *dump, batch []*txn, upTo int) {
+	if !r.receiver.connectedVia(s, d) {
 		return
 	}
-	r.receiver.heard = r.w.Now()
+	r.receiver.lastEventAt = r.w.Now()
 	for _, t := range batch {
 		if !r.has(t) {
 			r.relay = append(r.relay, t)
 		}
 		if r.mariadb {
-			r.received = gtid.OfDomains(gtid.Domains{}.Add(t.triple()))
+			r.received = gtid.FromDomains(gtid.Domains{}.Add(t.triple()))
 		}
 	}
 	r.apply()
@@ -250,14 +251,14 @@ func (r *server) take(s *server, d *dump, batch []*txn, upTo int) {
 	}
 	r.w.Send(r.Host, s.Actor, func() {
 		if s.dumps[r] == d {
-			s.acknowledged(upTo)
+			s.handleAck(upTo)
 		}
 	})
 }
 
-// has looks from the newest, where it usually is.
+// has reports whether t is in the relay log or binlog. It searches backward, since t is usually recent.
 func (s *server) has(t *txn) bool {
-	for _, list := range [][]*txn{s.relay, s.log} {
+	for _, list := range [][]*txn{s.relay, s.binlog} {
 		for i := len(list) - 1; i >= 0; i-- {
 			if list[i] == t {
 				return true
@@ -267,7 +268,7 @@ func (s *server) has(t *txn) bool {
 	return false
 }
 
-// apply applies what was received, one transaction after the other, at the server's pace.
+// apply applies the relay log at a rate of one transaction per applyEvery.
 func (s *server) apply() {
 	if s.applying || !s.applier || len(s.relay) == 0 {
 		return
@@ -278,13 +279,13 @@ func (s *server) apply() {
 		if !s.applier || len(s.relay) == 0 {
 			return
 		}
-		s.log = append(s.log, s.relay[0])
+		s.binlog = append(s.binlog, s.relay[0])
 		s.relay = s.relay[1:]
-		s.visible = len(s.log)
-		s.feed()
+		s.visible = len(s.binlog)
+		s.sendBinlog()
 		s.apply()
 	})
 }
 
-// allApplied says whether there is nothing left to apply.
+// allApplied reports whether the relay log is empty.
 func (s *server) allApplied() bool { return len(s.relay) == 0 }

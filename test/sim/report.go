@@ -20,20 +20,20 @@ import (
 )
 
 const (
-	reportEvery = 500 * time.Millisecond
-	lookEvery   = time.Second
-	gigabyte    = 1 << 30
+	reportInterval    = 500 * time.Millisecond
+	peerProbeInterval = time.Second
+	gigabyte          = 1 << 30
 )
 
-// contact is what came of an attempt to reach a program.
-type contact struct {
-	standing tabletv1.Contact
-	at       time.Duration
-	since    time.Duration
+// probeResult is the result of an attempt to connect to an actor.
+type probeResult struct {
+	reachability tabletv1.Contact
+	at           time.Duration
+	since        time.Duration
 }
 
-// try reaches for a program; it takes up to a second to find out that nothing comes back.
-func (w *world) try(p *engine.Proc, before contact, to *engine.Actor) contact {
+// probe tries to connect to an actor, with a timeout of one second.
+func (w *world) probe(p *engine.Proc, before probeResult, to *engine.Actor) probeResult {
 	from := p.Actor.Host
 	got := tabletv1.Contact_CONTACT_SILENT
 	p.Until(time.Second, 100*time.Millisecond, func() bool {
@@ -49,42 +49,42 @@ func (w *world) try(p *engine.Proc, before contact, to *engine.Actor) contact {
 		got = tabletv1.Contact_CONTACT_ANSWERS
 		return true
 	})
-	c := contact{standing: got, at: w.Now(), since: w.Now()}
-	if before.standing == got {
+	c := probeResult{reachability: got, at: w.Now(), since: w.Now()}
+	if before.reachability == got {
 		c.since = before.since
 	}
 	return c
 }
 
-// look keeps trying another tablet.
-func (a *agent) look(p *engine.Proc, t *tablet) {
+// probePeer periodically probes another tablet's agent and server.
+func (a *agent) probePeer(p *engine.Proc, t *tablet) {
 	for {
-		s := a.seen[t]
-		s.agent = a.w.try(p, s.agent, t.agent.Actor)
-		s.server = a.w.try(p, s.server, t.server.Actor)
-		a.seen[t] = s
-		p.Sleep(lookEvery)
+		s := a.peers[t]
+		s.agent = a.w.probe(p, s.agent, t.agent.Actor)
+		s.server = a.w.probe(p, s.server, t.server.Actor)
+		a.peers[t] = s
+		p.Sleep(peerProbeInterval)
 	}
 }
 
-// report sends the status to all who listen, twice a second.
+// report sends the status to the control nodes twice per second.
 func (a *agent) report(p *engine.Proc) {
 	for {
 		if a.view != nil {
-			a.tell(a.status())
+			a.sendStatus(a.status())
 		}
-		p.Sleep(reportEvery)
+		p.Sleep(reportInterval)
 	}
 }
 
-// tell sends a status to the control nodes, without the fields that an older agent would not know.
-func (a *agent) tell(st *tabletv1.FullStatus) {
+// sendStatus sends a status to the control nodes, omitting the fields that are hidden to simulate an older agent.
+func (a *agent) sendStatus(st *tabletv1.FullStatus) {
 	for _, path := range a.tab.hidden {
 		presence.Hide(st, path)
 	}
 	for _, n := range a.w.nodes {
 		if a.w.Linked(a.Host, n.Host) {
-			a.w.Send(a.Host, n.Actor, func() { n.heard(a.tab, st) })
+			a.w.Send(a.Host, n.Actor, func() { n.receiveStatus(a.tab, st) })
 		}
 	}
 }
@@ -93,8 +93,8 @@ func (a *agent) status() *tabletv1.FullStatus {
 	s, wall := a.server(), a.Host.Wall(a.w.World)
 	st := &tabletv1.FullStatus{
 		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), AgentVersion: proto.String(release),
-		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityAside}}, TakenAt: timestamppb.New(wall),
-		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term), Fenced: a.fenced, FenceReason: &a.why,
+		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityTemporarySource}}, TakenAt: timestamppb.New(wall),
+		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term), Fenced: a.fenced, FenceReason: &a.fenceReason,
 		PrimaryAlias: a.view.shard.Primary, TopoType: a.w.record(a.view, a.tab.alias).GetType().Enum(),
 		Server: &tabletv1.ServerStatus{
 			Running: proto.Bool(s.Up()), Responding: proto.Bool(s.usable()), Starting: proto.Bool(false),
@@ -105,30 +105,30 @@ func (a *agent) status() *tabletv1.FullStatus {
 		Lease: a.leaseStatus(),
 		Peers: &tabletv1.Peers{},
 	}
-	if a.own != 0 {
-		st.OwnType = a.own.Enum()
+	if a.ownType != 0 {
+		st.OwnType = a.ownType.Enum()
 	}
 	if s.diskFull {
-		st.Server.DiskFreeBytes = proto.Uint64(a.w.spec.Seed % 8 << 20) // mostly a little is left, and a hand-over is tried
+		st.Server.DiskFreeBytes = proto.Uint64(a.w.spec.Seed % 8 << 20) // usually nonzero, so that a planned reparent is tried
 	}
 	for _, t := range a.w.tablets {
-		if c, ok := a.seen[t]; ok && c.agent.standing != 0 && c.server.standing != 0 {
+		if c, ok := a.peers[t]; ok && c.agent.reachability != 0 && c.server.reachability != 0 {
 			st.Peers.List = append(st.Peers.List, &tabletv1.Peer{
-				Alias: &t.alias, Agent: c.agent.standing.Enum(), Server: c.server.standing.Enum(),
+				Alias: &t.alias, Agent: c.agent.reachability.Enum(), Server: c.server.reachability.Enum(),
 				AgentSince: durationpb.New(a.w.Now() - c.agent.since), ServerSince: durationpb.New(a.w.Now() - c.server.since),
 			})
 		}
 	}
 	if s.usable() {
-		a.describe(s, st)
+		a.addServerStatus(s, st)
 	}
 	return st
 }
 
-// describe adds what only a server that answers can tell.
-func (a *agent) describe(s *server, st *tabletv1.FullStatus) {
+// addServerStatus adds the status fields that require a responsive server.
+func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	name, version := string(a.w.spec.Flavor), a.w.version()
-	st.ReignTerm = proto.Uint64(s.lastReign())
+	st.ReignTerm = proto.Uint64(s.lastTerm())
 	st.Server.Flavor, st.Server.Version = &name, &version
 	st.Server.ServerId, st.Server.ServerUuid = &a.tab.id, proto.String(uuid(a.tab.id))
 	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly), proto.Bool(s.offline)
@@ -137,9 +137,9 @@ func (a *agent) describe(s *server, st *tabletv1.FullStatus) {
 		st.Server.BinlogState = proto.String(s.binlogState())
 	}
 	st.Server.StuckCommits = proto.Uint32(uint32(len(s.waiting)))
-	active := s.replicaSide && s.receiver.stream != nil && s.receiver.stream.semi
+	active := s.semiSyncReplica && s.receiver.stream != nil && s.receiver.stream.semi
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.sourceSide), ReplicaEnabled: proto.Bool(s.replicaSide), ReplicaActive: &active,
+		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: &active,
 		Clients: proto.Uint32(uint32(s.clients())), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(flavor.MinAckTimeoutMS),
 		NoTx: &s.noTx, YesTx: &s.yesTx, WaitNoReplica: proto.Bool(true),
 	}
@@ -156,16 +156,16 @@ func (a *agent) describe(s *server, st *tabletv1.FullStatus) {
 		Configured: proto.Bool(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort), SourceServerId: &s.source.id,
 		Receiver: proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
 		LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: s.receivedText(), Applied: proto.String(s.position()),
-		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat), SilentFor: durationpb.New(a.w.Now() - r.heard),
-		Held: proto.Bool(a.disk.held(a.view.shard.GetTerm())),
+		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat), SilentFor: durationpb.New(a.w.Now() - r.lastEventAt),
+		Held: proto.Bool(a.disk.receiverHeld(a.view.shard.GetTerm())),
 	}
 	st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 }
 
-// binlogState is the last transaction of each server in the binlog.
+// binlogState returns the last GTID of each server in the binlog.
 func (s *server) binlogState() string {
 	last := map[uint32]uint64{}
-	for _, t := range s.log {
+	for _, t := range s.binlog {
 		last[t.server] = t.seq
 	}
 	var out []string
@@ -176,7 +176,7 @@ func (s *server) binlogState() string {
 	return strings.Join(out, ",")
 }
 
-// clients is how many replicas are connected that acknowledge.
+// clients returns the number of connected semi-sync replicas.
 func (s *server) clients() int {
 	n := 0
 	for _, d := range s.dumps {
@@ -193,7 +193,7 @@ func (a *agent) leaseStatus() *tabletv1.LeaseStatus {
 	if v.Phase != lease.Idle {
 		l.Term = &v.Term
 	}
-	if v.Phase == lease.Reigning && now < v.Until {
+	if v.Phase == lease.Leading && now < v.Until {
 		l.ReignLeft = durationpb.New(v.Until.Sub(now))
 	}
 	if a.disk.revoked > 0 {
@@ -202,7 +202,7 @@ func (a *agent) leaseStatus() *tabletv1.LeaseStatus {
 	return l
 }
 
-// String is one line for a run's log.
+// String returns a one-line summary for the run log.
 func (a *agent) String() string {
 	if !a.Up() {
 		return "agent dead"

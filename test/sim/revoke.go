@@ -17,47 +17,47 @@ import (
 )
 
 const (
-	revokeTime = 12 * time.Second
-	stopTime   = 9 * time.Second
-	applyTime  = 15 * time.Second
-	gentleTime = 3 * time.Second
-	knockTime  = 300 * time.Millisecond
-	pollTime   = 100 * time.Millisecond
-	barTime    = 30 * time.Second
+	revokeTimeout         = 12 * time.Second
+	stopReceiverTimeout   = 9 * time.Second
+	applyTimeout          = 15 * time.Second
+	gracefulDemoteTimeout = 3 * time.Second
+	primaryProbeTimeout   = 300 * time.Millisecond
+	pollInterval          = 100 * time.Millisecond
+	leaseBlockTTL         = 30 * time.Second
 )
 
-// answered says whether an agent has answered that it could not do something to its server: it has written down what was wanted.
-func answered(err error) bool {
-	return err != nil && !errors.Is(err, engine.ErrRefused) && !errors.Is(err, engine.ErrSilent)
+// isAgentError reports whether err came from the agent and not from the network. The agent has then persisted the request, even though the server operation failed.
+func isAgentError(err error) bool {
+	return err != nil && !errors.Is(err, engine.ErrRefused) && !errors.Is(err, engine.ErrTimeout)
 }
 
-// revocation is the ending of a reign under way.
+// revocation holds the state of an attempt to end a primary term.
 type revocation struct {
 	*driver
-	seen    recovery.Shard
-	old     *tablet
-	ev      recovery.Evidence
-	ending  recovery.Ending
-	lease   int64
-	tried   bool
-	changed engine.Signal
-	// spawn starts a helper that ends with the revocation.
+	seen        recovery.Shard
+	old         *tablet
+	ev          recovery.Evidence
+	termination recovery.TermEnd
+	lease       int64
+	tried       bool
+	changed     engine.Signal
+	// spawn starts a background process that is stopped when the revocation ends.
 	spawn func(func(*engine.Proc))
 }
 
-// revoke ends the old reign and decides who follows, as soon as enough is known by the rules.
+// revoke ends the old primary term and selects the candidate as soon as the evidence is sufficient.
 func (d *driver) revoke() error {
 	rec, _, err := d.shard()
 	if err != nil {
 		return err
 	}
-	r := &revocation{driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()), ev: recovery.Evidence{Stopped: map[string]recovery.Received{}}}
-	r.ending.Leases, r.ending.Ending = true, reign.Ending{Primary: r.old.alias, Revocations: map[string]reign.Revocation{}}
+	r := &revocation{driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()), ev: recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}}}
+	r.termination.UsesLeases, r.termination.Termination = true, reign.Termination{Primary: r.old.alias, Revocations: map[string]reign.Revocation{}}
 	for _, t := range d.n.w.tablets {
-		r.ending.Tablets = append(r.ending.Tablets, t.alias)
+		r.termination.Tablets = append(r.termination.Tablets, t.alias)
 	}
 	if r.seen.Tablets[r.old.alias].Responding() == fact.True {
-		r.gently()
+		r.demoteGracefully()
 	}
 	var helpers []*engine.Proc
 	defer func() {
@@ -65,203 +65,203 @@ func (d *driver) revoke() error {
 			p.End()
 		}
 	}()
-	spawn := func(code func(*engine.Proc)) { helpers = append(helpers, d.n.Spawn(code)) }
+	spawn := func(fn func(*engine.Proc)) { helpers = append(helpers, d.n.Spawn(fn)) }
 	r.spawn = spawn
-	for i, t := range d.n.w.all(r.old) {
+	for i, t := range d.n.w.tabletsExcept(r.old) {
 		spawn(func(q *engine.Proc) { r.stop(q, t, i == 0 && d.n.w.bug(bugForgetsReceiver)) })
 	}
-	if !r.ending.Fenced {
-		spawn(r.knock)
+	if !r.termination.Fenced {
+		spawn(r.probeOldPrimary)
 		spawn(r.watchGreeting)
 		spawn(r.fence)
 		spawn(r.watchLease)
 	}
-	if err = r.gather(); err != nil {
-		unheard := slices.DeleteFunc(slices.Clone(r.ending.Tablets), func(alias string) bool { return alias == r.old.alias || r.ev.Heard(alias) })
-		d.facts[recovery.Unheard] = workflow.Texts(unheard)
+	if err = r.awaitDecision(); err != nil {
+		unresponsive := slices.DeleteFunc(slices.Clone(r.termination.Tablets), func(alias string) bool { return alias == r.old.alias || r.ev.Responded(alias) })
+		d.facts[recovery.FactUnresponsive] = workflow.Texts(unresponsive)
 	}
 	return err
 }
 
-// gently ends the reign of a primary that lives in order.
-func (r *revocation) gently() {
-	at, err := engine.Call(r.p, r.old.agent.Actor, gentleTime, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
+// demoteGracefully demotes a primary that is still responding.
+func (r *revocation) demoteGracefully() {
+	at, err := engine.Call(r.p, r.old.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
 	r.tried = true
 	if err == nil {
 		text := at.String()
-		r.ending.Fenced, r.ev.Demoted = true, &text
+		r.termination.Fenced, r.ev.Demoted = true, &text
 	}
 }
 
-// stop stops one replica's receiver; forgets is a planted bug that does not mind if it cannot.
-func (r *revocation) stop(p *engine.Proc, t *tablet, forgets bool) {
+// stop stops one replica's receiver. ignoreFailure injects bugForgetsReceiver.
+func (r *revocation) stop(p *engine.Proc, t *tablet, ignoreFailure bool) {
 	if r.ev.Demoted != nil {
-		at, err := gtid.Parse(r.n.w.family(), *r.ev.Demoted)
+		at, err := gtid.Parse(r.n.w.flavor(), *r.ev.Demoted)
 		if err == nil {
-			_, _ = engine.Call(p, t.agent.Actor, gentleTime, func(q *engine.Proc) (bool, error) { return t.agent.reachCall(q, at, gentleTime) }) // what it has in the end is what counts
+			_, _ = engine.Call(p, t.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (bool, error) { return t.agent.waitForPositionCall(q, at, gracefulDemoteTimeout) }) // best effort; only the final position matters
 		}
 	}
-	var got recovery.Received
-	bound := reign.Promise
-	has, err := engine.Call(p, t.agent.Actor, stopTime, func(q *engine.Proc) (progress, error) { return t.agent.stopReceiverCall(q, r.term()) })
+	var got recovery.ReportedPosition
+	grantRemaining := reign.GrantTTL
+	has, err := engine.Call(p, t.agent.Actor, stopReceiverTimeout, func(q *engine.Proc) (progress, error) { return t.agent.stopReceiverCall(q, r.term()) })
 	if err == nil {
-		got, bound = recovery.Received{Received: has.received, Applied: &has.applied}, has.bound
+		got, grantRemaining = recovery.ReportedPosition{Received: has.received, Applied: &has.applied}, has.grantRemaining
 	} else {
 		got.Err = err.Error()
 	}
-	if forgets && err != nil {
-		got = forgotten()
+	if ignoreFailure && err != nil {
+		got = emptyProgress()
 	}
 	r.ev.Stopped[t.alias] = got
-	if err == nil || answered(err) {
-		r.ending.Revocations[t.alias] = reign.Revocation{At: r.n.wall(), BoundFor: &bound}
+	if err == nil || isAgentError(err) {
+		r.termination.Revocations[t.alias] = reign.Revocation{At: r.n.wall(), GrantRemaining: &grantRemaining}
 	}
 	r.changed.Fire()
 }
 
-// watchLease notes whether somebody holds the lease.
+// watchLease polls whether the primary lease is held.
 func (r *revocation) watchLease(p *engine.Proc) {
 	t := r.n.w.topology(p)
 	for {
 		_, _, err := t.Lease(ctx, keyspaceName, shardName)
 		switch {
 		case err == nil:
-			r.ending.LeaseGone = time.Time{}
-		case errors.Is(err, topo.ErrNotFound) && r.ending.LeaseGone.IsZero():
+			r.termination.LeaseGoneAt = time.Time{}
+		case errors.Is(err, topo.ErrNotFound) && r.termination.LeaseGoneAt.IsZero():
 			gone := r.n.wall()
-			if boundFor, err := t.LeaseBinds(ctx, keyspaceName, shardName, r.term()); err == nil {
-				r.ending.LeaseGone, r.ending.LeaseBinds = gone, gone.Add(boundFor)
+			if ttl, err := t.RevokedLeaseTTL(ctx, keyspaceName, shardName, r.term()); err == nil {
+				r.termination.LeaseGoneAt, r.termination.LeaseValidUntil = gone, gone.Add(ttl)
 				r.changed.Fire()
 			}
 		}
-		p.Sleep(pollTime)
+		p.Sleep(pollInterval)
 	}
 }
 
-// takeLeaseAway ends the lease of a primary that renews it, and that nobody reaches.
-func (r *revocation) takeLeaseAway(p *engine.Proc) {
+// revokeLease revokes the lease of an unreachable primary that keeps renewing it.
+func (r *revocation) revokeLease(p *engine.Proc) {
 	t := r.n.w.topology(p)
-	bar, err := t.Grant(ctx, barTime)
+	block, err := t.Grant(ctx, leaseBlockTTL)
 	if err != nil {
 		return
 	}
-	_ = t.TakeLeaseAway(ctx, keyspaceName, shardName, r.term(), bar, r.held...) // if it fails it is tried again
+	_ = t.RevokePrimaryLease(ctx, keyspaceName, shardName, r.term(), block, r.held...) // retried on failure
 }
 
-// knock finds out at once whether anybody is there of the old primary.
-func (r *revocation) knock(p *engine.Proc) {
+// probeOldPrimary quickly checks whether the old primary's agent or server is reachable.
+func (r *revocation) probeOldPrimary(p *engine.Proc) {
 	agent, server := r.old.agent, r.old.server
-	linked := p.Until(knockTime, time.Millisecond, func() bool { return r.n.w.Linked(p.Actor.Host, agent.Host) })
+	linked := p.Until(primaryProbeTimeout, time.Millisecond, func() bool { return r.n.w.Linked(p.Actor.Host, agent.Host) })
 	if linked && !agent.Up() {
 		return
 	}
-	r.ending.Greets = r.ending.Greets || r.alone() && linked && server.usable()
-	if !r.ending.Greets && r.ending.AgentGone == fact.Unknown {
-		r.ending.AgentGone = fact.False
+	r.termination.ServerAlive = r.termination.ServerAlive || r.isAsync() && linked && server.usable()
+	if !r.termination.ServerAlive && r.termination.AgentGone == fact.Unknown {
+		r.termination.AgentGone = fact.False
 	}
 	r.changed.Fire()
 }
 
-// alone says that the old primary's commits need no acknowledgement.
-func (r *revocation) alone() bool {
+// isAsync reports whether the old primary commits without semi-sync ACKs.
+func (r *revocation) isAsync() bool {
 	return !durability.SemiSync(r.n.view.keyspace, r.n.w.records(r.n.view), r.old.alias)
 }
 
-// watchGreeting notes when the old primary's server greets after all.
+// watchGreeting detects if the old primary's server starts accepting connections again.
 func (r *revocation) watchGreeting(p *engine.Proc) {
-	for r.alone() && !r.ending.Greets {
-		p.Sleep(pollTime)
+	for r.isAsync() && !r.termination.ServerAlive {
+		p.Sleep(pollInterval)
 		if r.n.w.Linked(p.Actor.Host, r.old.host) && r.old.server.usable() {
-			r.ending.Greets = true
+			r.termination.ServerAlive = true
 			r.changed.Fire()
 		}
 	}
 }
 
-// fence tries to end the reign at the old primary itself.
+// fence repeatedly tries to demote or fence the old primary directly.
 func (r *revocation) fence(p *engine.Proc) {
 	t := r.n.w.topology(p)
 	for i := 0; ; i++ {
 		_, lease, leaseErr := t.Lease(ctx, keyspaceName, shardName)
-		at, err := engine.Call(p, r.old.agent.Actor, fenceTime, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
+		at, err := engine.Call(p, r.old.agent.Actor, fenceTimeout, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
 		gone := errors.Is(err, engine.ErrRefused)
 		known := leaseErr == nil || errors.Is(leaseErr, topo.ErrNotFound)
-		dead := gone && known && r.n.w.try(p, contact{}, r.old.server.Actor).standing == tabletv1.Contact_CONTACT_REFUSED
-		if !dead && (gone || errors.Is(err, engine.ErrSilent)) && !r.ending.Closed {
-			r.ending.Closed = r.fromOutside(p, i)
+		dead := gone && known && r.n.w.probe(p, probeResult{}, r.old.server.Actor).reachability == tabletv1.Contact_CONTACT_REFUSED
+		if !dead && (gone || errors.Is(err, engine.ErrTimeout)) && !r.termination.RemotelyFenced {
+			r.termination.RemotelyFenced = r.fenceRemotely(p, i)
 		}
 		r.tried = true
-		r.ending.AgentGone = fact.Of(gone && !dead)
+		r.termination.AgentGone = fact.Of(gone && !dead)
 		switch {
 		case err == nil:
 			text := at.String()
-			r.ending.Fenced, r.ev.Demoted = true, &text
+			r.termination.Fenced, r.ev.Demoted = true, &text
 		case errors.Is(err, errDown):
-			r.ending.Fenced = true
+			r.termination.Fenced = true
 		case dead:
-			r.ending.Dead, r.lease = true, lease
+			r.termination.Dead, r.lease = true, lease
 		}
 		r.changed.Fire()
-		if r.ending.Fenced || r.ending.Dead {
+		if r.termination.Fenced || r.termination.Dead {
 			return
 		}
-		p.Sleep(pollTime)
+		p.Sleep(pollInterval)
 	}
 }
 
-// fromOutside has the old primary's server closed over SQL, by the agents of the replicas in turn and by this node.
-func (r *revocation) fromOutside(p *engine.Proc, attempt int) bool {
-	replicas := r.n.w.all(r.old)
+// fenceRemotely fences the old primary's server over SQL. Successive attempts rotate through the replicas' agents and this node.
+func (r *revocation) fenceRemotely(p *engine.Proc, attempt int) bool {
+	replicas := r.n.w.tabletsExcept(r.old)
 	turn := attempt % (len(replicas) + 1)
 	if turn < len(replicas) {
 		by := replicas[turn]
-		readOnly, err := engine.Call(p, by.agent.Actor, fenceTime, func(q *engine.Proc) (bool, error) { return by.agent.fenceServerCall(q, r.term(), r.old) })
-		return err == nil && (readOnly || r.seen.BlockedIsClosed())
+		readOnly, err := engine.Call(p, by.agent.Actor, fenceTimeout, func(q *engine.Proc) (bool, error) { return by.agent.fenceServerCall(q, r.term(), r.old) })
+		return err == nil && (readOnly || r.seen.PartialFenceIsSafe())
 	}
-	_, err := engine.Call(p, r.old.server.Actor, fenceTime, func(q *engine.Proc) (struct{}, error) {
+	_, err := engine.Call(p, r.old.server.Actor, fenceTimeout, func(q *engine.Proc) (struct{}, error) {
 		return struct{}{}, r.old.server.fence(q, time.Second, false)
 	})
-	return err == nil || errors.Is(err, errBlocked) && r.seen.BlockedIsClosed()
+	return err == nil || errors.Is(err, errBlocked) && r.seen.PartialFenceIsSafe()
 }
 
-// gather decides as soon as enough is known.
-func (r *revocation) gather() error {
-	end := r.n.wall().Add(revokeTime)
-	var hearing recovery.Hearing
+// awaitDecision waits until there is enough evidence to proceed or give up.
+func (r *revocation) awaitDecision() error {
+	end := r.n.wall().Add(revokeTimeout)
+	var replicaWait recovery.Waiter
 	for {
 		plan, refused := r.n.w.emergency(r.seen, r.ev)
-		proof, at, why := r.ending.Over()
+		proof, at, reason := r.termination.Prove()
 		now := r.n.wall()
-		known := recovery.Known{Refused: refused != nil, Proof: proof, At: at, Clings: r.ending.Clings(), Heard: len(r.ev.Stopped) == len(r.n.w.all(r.old)), Tried: r.tried}
+		known := recovery.Progress{Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termination.OnlyLeaseRemains(), AllReplied: len(r.ev.Stopped) == len(r.n.w.tabletsExcept(r.old)), FenceAttempted: r.tried}
 		if r.n.w.bug(bugSkipsLeaseWait) {
-			known.Proof, known.At = recovery.Lapsed, now
+			known.Proof, known.At = recovery.LeaseExpired, now
 		}
-		switch next, _ := hearing.Next(known, now); {
-		case next == recovery.GiveUp:
+		switch next, _ := replicaWait.Next(known, now); {
+		case next == recovery.Abort:
 			return refused
-		case next == recovery.TakeLeaseAway:
-			r.spawn(r.takeLeaseAway)
-		case next == recovery.GoOn:
-			r.decided(plan, proof)
+		case next == recovery.RevokeLease:
+			r.spawn(r.revokeLease)
+		case next == recovery.Proceed:
+			r.recordDecision(plan, proof)
 			return nil
 		case !now.Before(end):
-			return errors.Join(refused, errors.New("the old reign may not be over: "+why))
+			return errors.Join(refused, errors.New("the old primary may still be active: "+reason))
 		}
-		r.p.Wait(&r.changed, pollTime)
+		r.p.Wait(&r.changed, pollInterval)
 	}
 }
 
-func (r *revocation) decided(plan recovery.Plan, proof recovery.Proof) {
-	r.chosen(plan)
-	r.facts["inherits"] = workflow.Text(plan.Inherits.String())
+func (r *revocation) recordDecision(plan recovery.Plan, proof recovery.Proof) {
+	r.recordPlan(plan)
+	r.facts["inherits"] = workflow.Text(plan.PromotionPosition.String())
 	r.facts["received"], r.facts["lease revision"] = nil, nil
-	if has := r.seen.Tablets[plan.New].Whole(r.ev.Stopped[plan.New]); has.Known() {
+	if has := r.seen.Tablets[plan.New].CombinedPosition(r.ev.Stopped[plan.New]); has.Known() {
 		r.facts["received"] = workflow.Text(has.String())
 	}
 	switch proof {
 	case recovery.Dead:
 		r.facts["lease revision"] = workflow.Number(r.lease)
-	case recovery.Lapsed:
+	case recovery.LeaseExpired:
 		r.facts["lease revision"] = workflow.Number(0)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
 
-// What agents answer to calls: service of package agent.
+// This file models the RPC service of package agent.
 
-// admit refuses the calls of a reign that is over.
-func (a *agent) admit(term uint64) error {
+// checkTerm rejects RPCs from an old term.
+func (a *agent) checkTerm(term uint64) error {
 	if term < a.disk.term && !a.w.bug(bugIgnoresTerm) {
 		return errOldTerm
 	}
@@ -20,18 +20,18 @@ func (a *agent) admit(term uint64) error {
 	return nil
 }
 
-// command is an operation on the server.
+// command runs an operation on the server after checking the term.
 func (a *agent) command(p *engine.Proc, term uint64, do func(s *server) error) error {
 	return a.operate(p, 10*time.Second, func() error {
-		if err := a.admit(term); err != nil {
+		if err := a.checkTerm(term); err != nil {
 			return err
 		}
 		s := a.server()
 		if !s.Up() {
 			return errDown
 		}
-		if !s.sql(p, 2*time.Second) {
-			return errSlow
+		if !s.waitResponsive(p, 2*time.Second) {
+			return errServerTimeout
 		}
 		err := do(s)
 		if !s.Up() {
@@ -41,25 +41,25 @@ func (a *agent) command(p *engine.Proc, term uint64, do func(s *server) error) e
 	})
 }
 
-// demoteCall ends a reign and says the final position. The agent remembers it first, whatever its server does.
+// demoteCall demotes the primary and returns its final position. The agent persists the demotion first, so that it holds even if the server operation fails.
 func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 	var at gtid.Position
-	if err := a.admit(term); err != nil {
+	if err := a.checkTerm(term); err != nil {
 		return at, err
 	}
-	a.ends()
+	a.noteRevocation()
 	a.disk.demoted = max(a.disk.demoted, term)
 	err := a.command(p, term, func(s *server) error {
-		a.setFence("the reign was ended by a demotion")
-		if !s.closed() {
+		a.setFence("the primary was demoted")
+		if !s.fenced() {
 			p.Sleep(drainTime)
 			if err := s.fence(p, 3*time.Second, false); err != nil {
 				return err
 			}
 		}
 		at = s.executed()
-		if text := s.receivedText(); s.source != nil && text != nil { // it has not applied all before its reign
-			received, err := gtid.Parse(a.w.family(), *text)
+		if text := s.receivedText(); s.source != nil && text != nil { // the promotion had not finished applying the relay log
+			received, err := gtid.Parse(a.w.flavor(), *text)
 			if err == nil {
 				at, err = at.Union(received)
 			}
@@ -70,13 +70,13 @@ func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 	return at, err
 }
 
-// undoDemoteCall takes a demotion back.
+// undoDemoteCall rolls back a demotion.
 func (a *agent) undoDemoteCall(p *engine.Proc, term uint64) error {
-	if err := a.admit(term); err != nil {
+	if err := a.checkTerm(term); err != nil {
 		return err
 	}
 	if v := a.view; v != nil && (v.shard.GetTerm() != term || v.shard.GetPrimary() != a.tab.alias) {
-		return errRefusal
+		return errRejected
 	}
 	a.disk.demoted = 0
 	a.wake.Fire()
@@ -87,20 +87,20 @@ func (a *agent) undoDemoteCall(p *engine.Proc, term uint64) error {
 func (a *agent) promoteCall(p *engine.Proc, term uint64, semiSync bool) error {
 	return a.command(p, term, func(s *server) error {
 		if a.disk.isDemoted(term) {
-			return errRefusal
+			return errRejected
 		}
 		a.disk.heldPlus1 = 0
-		a.step(lease.Seek{Term: term})
+		a.step(lease.Campaign{Term: term})
 		if err := a.promote(p, term, semiSync); err != nil {
 			return err
 		}
 		if !s.readOnly && !s.offline {
 			return nil
 		}
-		if err := a.open(p, term); err == nil {
+		if err := a.unfence(p, term); err == nil {
 			a.setFence("")
 		}
-		return nil // the agent goes on
+		return nil // the reconcile loop completes the promotion
 	})
 }
 
@@ -108,7 +108,7 @@ func (a *agent) promoteCall(p *engine.Proc, term uint64, semiSync bool) error {
 func (a *agent) setSourceCall(p *engine.Proc, term uint64, src *tablet, acks bool) error {
 	return a.command(p, term, func(*server) error {
 		if v := a.view; v != nil && v.shard.GetTerm() == term && v.shard.GetPrimary() == a.tab.alias && !a.disk.isDemoted(term) {
-			return errRefusal
+			return errRejected
 		}
 		a.disk.heldPlus1 = 0
 		a.setFence("the shard's primary is " + src.alias)
@@ -116,20 +116,20 @@ func (a *agent) setSourceCall(p *engine.Proc, term uint64, src *tablet, acks boo
 	})
 }
 
-// progress is what a replica says when its receiver was stopped.
+// progress is a replica's response after its receiver was stopped.
 type progress struct {
-	received *string // nil if the server does not know
-	applied  string
-	bound    time.Duration
+	received       *string // nil if the server does not know
+	applied        string
+	grantRemaining time.Duration
 }
 
 // stopReceiverCall stops the receiver, and keeps it stopped in this term.
 func (a *agent) stopReceiverCall(p *engine.Proc, term uint64) (progress, error) {
 	var out progress
-	if err := a.admit(term); err != nil {
+	if err := a.checkTerm(term); err != nil {
 		return out, err
 	}
-	a.ends()
+	a.noteRevocation()
 	a.disk.revoked, a.disk.heldPlus1 = max(a.disk.revoked, term), term+1
 	err := a.command(p, term, func(s *server) error {
 		if s.stopReceiver(); a.w.bug(bugStopsApplierToo) {
@@ -141,13 +141,13 @@ func (a *agent) stopReceiverCall(p *engine.Proc, term uint64) (progress, error) 
 		}
 		return nil
 	})
-	out.bound = a.witness.Bound(a.boot())
+	out.grantRemaining = a.voter.Remaining(a.boot())
 	return out, err
 }
 
-// startReceiverCall lets the receiver run again.
+// startReceiverCall restarts the receiver.
 func (a *agent) startReceiverCall(p *engine.Proc, term uint64) error {
-	if err := a.admit(term); err != nil {
+	if err := a.checkTerm(term); err != nil {
 		return err
 	}
 	a.disk.heldPlus1 = 0
@@ -157,8 +157,8 @@ func (a *agent) startReceiverCall(p *engine.Proc, term uint64) error {
 	})
 }
 
-// reachCall waits until the server has applied a position.
-func (a *agent) reachCall(p *engine.Proc, at gtid.Position, limit time.Duration) (bool, error) {
+// waitForPositionCall waits until the server has applied a position.
+func (a *agent) waitForPositionCall(p *engine.Proc, at gtid.Position, limit time.Duration) (bool, error) {
 	s := a.server()
 	reached := func() bool {
 		o := gtid.Compare(s.executed(), at)
@@ -171,13 +171,13 @@ func (a *agent) reachCall(p *engine.Proc, at gtid.Position, limit time.Duration)
 	return reached(), nil
 }
 
-// fenceServerCall fences the server of another tablet over SQL; readOnly says whether it got that far.
+// fenceServerCall fences another tablet's server over SQL. readOnly reports whether the server became read-only.
 func (a *agent) fenceServerCall(p *engine.Proc, term uint64, t *tablet) (readOnly bool, err error) {
-	if err := a.admit(term); err != nil {
+	if err := a.checkTerm(term); err != nil {
 		return false, err
 	}
 	if v := a.view; v != nil && v.shard.GetTerm() > term {
-		return false, errRefusal
+		return false, errRejected
 	}
 	_, err = engine.Call(p, t.server.Actor, 3*time.Second, func(q *engine.Proc) (struct{}, error) {
 		return struct{}{}, t.server.fence(q, time.Second, false)
@@ -188,24 +188,24 @@ func (a *agent) fenceServerCall(p *engine.Proc, term uint64, t *tablet) (readOnl
 	return err == nil, err
 }
 
-// rejoinCall makes a server that has transactions of its own a copy of the primary's.
+// rejoinCall replaces the data of a server that has errant transactions with a clone of the primary.
 func (a *agent) rejoinCall(p *engine.Proc, term uint64, src *tablet) error {
 	return a.command(p, term, func(s *server) error {
 		if v := a.view; v == nil || v.shard.GetPrimary() == a.tab.alias || v.shard.GetTerm() != term {
-			return errRefusal
+			return errRejected
 		}
 		if err := s.fence(p, time.Second, true); err != nil {
 			return err
 		}
 		log, err := engine.Call(p, src.server.Actor, 2*time.Second, func(*engine.Proc) ([]*txn, error) {
-			return append([]*txn(nil), src.server.log[:src.server.visible]...), nil
+			return append([]*txn(nil), src.server.binlog[:src.server.visible]...), nil
 		})
-		if err != nil || !s.sql(p, lookTime) {
-			return errSlow
+		if err != nil || !s.waitResponsive(p, queryTimeout) {
+			return errServerTimeout
 		}
-		s.forgetSource()
+		s.resetReplica()
 		s.crash()
-		s.log, s.visible, s.cachedLen, s.cachedSet = log, len(log), 0, gtid.Set{}
+		s.binlog, s.visible, s.cachedLen, s.cachedSet = log, len(log), 0, gtid.Set{}
 		s.start(false)
 		return nil
 	})

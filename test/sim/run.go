@@ -15,120 +15,122 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Report is what came of a run.
+// Report is the result of a run.
 type Report struct {
-	// Err is a *Violation, or says that the simulator itself went wrong; nil if all went well.
+	// Err is a *Violation, an error in the simulator itself, or nil on success.
 	Err error
-	// Writes were acknowledged; Took is simulated time.
+	// Writes is the number of acknowledged writes. Took is the simulated duration.
 	Writes int
 	Took   time.Duration
-	// Cures are the recoveries that control nodes have begun, by kind.
-	Cures map[analysis.Recovery]int
-	// Log is there if the script is Verbose.
+	// Recoveries counts the recoveries that control nodes started, by kind.
+	Recoveries map[analysis.Recovery]int
+	// Log is set only if the script is Verbose.
 	Log []string
 }
 
-// Run runs a script to its end: the shard is healthy again, or an invariant is broken.
+// Run runs a script until the shard is healthy again or an invariant is violated.
 func Run(s Script) Report {
 	w := newWorld(s)
-	w.troubleUntil(s.end())
+	w.extendFaultPeriod(s.end())
 	for _, f := range s.Faults {
 		if f.On == "" {
-			w.After(f.At, func() { w.strike(w.resolve(f)) })
+			w.After(f.At, func() { w.inject(w.resolve(f)) })
 		} else {
 			w.waiting = append(w.waiting, f)
 		}
 	}
-	patience := healthyWithin
+	timeout := healthyWithin
 	if len(s.Hidden) > 0 {
-		patience /= 4 // what agents do not tell may be what a recovery waits for
+		timeout /= 4 // a recovery may wait forever for a hidden field
 	}
-	well := false
-	var look func()
-	look = func() {
-		well = w.Now() > w.heal+time.Second && w.judge.unwell(w.heal) == ""
-		w.After(250*time.Millisecond, look)
+	healthy := false
+	var poll func()
+	poll = func() {
+		healthy = w.Now() > w.faultsEnd+time.Second && w.checker.unhealthyReason(w.faultsEnd) == ""
+		w.After(250*time.Millisecond, poll)
 	}
-	look()
-	err := w.Run(longestRun, func() bool { return well || w.Now() > w.heal+patience })
-	if err == nil && !well && len(s.Hidden) == 0 {
-		w.judge.fail(NeverWell, "after %v: %s", healthyWithin, w.judge.unwell(w.heal))
+	poll()
+	err := w.Run(maxRunDuration, func() bool { return healthy || w.Now() > w.faultsEnd+timeout })
+	if err == nil && !healthy && len(s.Hidden) == 0 {
+		w.checker.fail(NeverHealthy, "after %v: %s", healthyWithin, w.checker.unhealthyReason(w.faultsEnd))
 		for _, n := range w.nodes {
 			for _, line := range n.findings() {
 				w.log("%s: %s", n.Name, line)
 			}
 		}
-		err = w.judge.broken
+		err = w.checker.violation
 	}
-	if err == nil && s.Durability != "none" && well {
+	if err == nil && s.Durability != "none" && healthy {
 		p := w.tablet(w.etcd.snapshot().shard.GetPrimary())
-		if id := lacks(p.server.log, w.ledger.acked); id != 0 {
+		if id := firstMissingWrite(p.server.binlog, w.history.acked); id != 0 {
 			err = &Violation{LostWrite, fmt.Sprintf("write %d, at the end, by %v", id, p.server)}
 		}
 	}
-	return Report{Err: err, Writes: len(w.ledger.acked), Cures: w.judge.cures, Took: w.Now(), Log: w.lines}
+	return Report{Err: err, Writes: len(w.history.acked), Recoveries: w.checker.recoveries, Took: w.Now(), Log: w.lines}
 }
 
-// longestRun is longer than any run takes: faults and the time in which a shard must be well after them are bounded.
-const longestRun = time.Hour
+// maxRunDuration exceeds the length of any run, since fault durations and recovery time are bounded.
+const maxRunDuration = time.Hour
 
-// troubleUntil notes that a fault lasts until a moment.
-func (w *world) troubleUntil(end time.Duration) { w.heal = max(w.heal, end+100*time.Millisecond) }
+// extendFaultPeriod records that a fault lasts until end.
+func (w *world) extendFaultPeriod(end time.Duration) {
+	w.faultsEnd = max(w.faultsEnd, end+100*time.Millisecond)
+}
 
-// strike lets a fault happen, and end.
-func (w *world) strike(f Fault) {
+// inject starts a fault and schedules its end.
+func (w *world) inject(f Fault) {
 	w.log("FAULT %v", f)
-	w.judge.hurts(nil, f.For)
-	switch f.What {
+	w.checker.recordFault(nil, f.For)
+	switch f.Kind {
 	case "etcd-away":
-		w.etcd.away(f.For)
+		w.etcd.startOutage(f.For)
 	case "cut":
-		w.cutFor(f.Who[0], f.Who[1], f.For)
+		w.blockLinkFor(f.Targets[0], f.Targets[1], f.For)
 	case "split":
-		w.cutFor(f.Who[0], f.Who[1], f.For)
-		w.cutFor(f.Who[1], f.Who[0], f.For)
+		w.blockLinkFor(f.Targets[0], f.Targets[1], f.For)
+		w.blockLinkFor(f.Targets[1], f.Targets[0], f.For)
 	case "isolate", "partition":
 		for _, name := range append(w.spec.names(), "etcd") {
-			if slices.Contains(f.Who, name) {
+			if slices.Contains(f.Targets, name) {
 				continue
 			}
-			for _, here := range f.Who {
-				w.cutFor(here, name, f.For)
-				w.cutFor(name, here, f.For)
+			for _, here := range f.Targets {
+				w.blockLinkFor(here, name, f.For)
+				w.blockLinkFor(name, here, f.For)
 			}
 		}
 	case "unwatched":
-		for _, name := range append(w.watchers(), "etcd") {
-			w.cutFor(f.Who[0], name, f.For)
-			w.cutFor(name, f.Who[0], f.For)
+		for _, name := range append(w.nodeNames(), "etcd") {
+			w.blockLinkFor(f.Targets[0], name, f.For)
+			w.blockLinkFor(name, f.Targets[0], f.For)
 		}
 	case "deaf":
-		w.deafen(f)
+		w.partitionFromTablets(f)
 	case "kill-node", "pause-node":
-		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.Name == f.Who[0] })
+		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.Name == f.Targets[0] })
 		if i >= 0 {
-			w.strikeNode(w.nodes[i], f)
+			w.injectNodeFault(w.nodes[i], f)
 		}
 	default:
-		if t := w.tablet(f.Who[0]); t != nil {
-			w.strikeTablet(t, f)
+		if t := w.tablet(f.Targets[0]); t != nil {
+			w.injectTabletFault(t, f)
 		}
 	}
 }
 
-// deafen cuts a control node off from all tablets, and not from etcd; for good if the fault has no end. Nobody may be acted upon for it.
-func (w *world) deafen(f Fault) {
+// partitionFromTablets partitions a control node from all tablets but not from etcd. The partition is permanent if the fault has no duration. It does not justify a recovery on any tablet.
+func (w *world) partitionFromTablets(f Fault) {
 	for _, t := range w.tablets {
-		w.Cut(f.Who[0], t.alias)
-		w.Cut(t.alias, f.Who[0])
+		w.Block(f.Targets[0], t.alias)
+		w.Block(t.alias, f.Targets[0])
 		if f.For > 0 {
-			w.After(f.For, func() { w.Mend(f.Who[0], t.alias); w.Mend(t.alias, f.Who[0]) })
+			w.After(f.For, func() { w.Unblock(f.Targets[0], t.alias); w.Unblock(t.alias, f.Targets[0]) })
 		}
 	}
 }
 
-// watchers are the control nodes by name.
-func (w *world) watchers() []string {
+// nodeNames returns the names of the control nodes.
+func (w *world) nodeNames() []string {
 	var out []string
 	for _, n := range w.nodes {
 		out = append(out, n.Name)
@@ -136,23 +138,22 @@ func (w *world) watchers() []string {
 	return out
 }
 
-// cutFor cuts one direction for a while. A primary at either end may be replaced for it if at the other is a replica or etcd, which it needs; that
-// control nodes or gateways do not reach it is no reason.
-func (w *world) cutFor(from, to string, d time.Duration) {
+// blockLinkFor drops messages in one direction for d. This justifies replacing a primary at one end only if the other end is a replica or etcd. Being unreachable from control nodes or gateways does not.
+func (w *world) blockLinkFor(from, to string, d time.Duration) {
 	if from == to {
 		return
 	}
 	for _, ends := range [][2]string{{from, to}, {to, from}} {
 		if t := w.tablet(ends[0]); t != nil && (ends[1] == "etcd" || w.tablet(ends[1]) != nil) {
-			w.judge.hurts(t, d)
+			w.checker.recordFault(t, d)
 		}
 	}
-	w.Cut(from, to)
-	w.After(d, func() { w.Mend(from, to) })
+	w.Block(from, to)
+	w.After(d, func() { w.Unblock(from, to) })
 }
 
-func (w *world) strikeNode(n *node, f Fault) {
-	if f.What == "pause-node" {
+func (w *world) injectNodeFault(n *node, f Fault) {
+	if f.Kind == "pause-node" {
 		n.Pause(f.For)
 		return
 	}
@@ -164,9 +165,9 @@ func (w *world) strikeNode(n *node, f Fault) {
 	})
 }
 
-func (w *world) strikeTablet(t *tablet, f Fault) {
-	if f.What != "slow-applier" { // which a primary has none of
-		w.judge.hurts(t, f.For)
+func (w *world) injectTabletFault(t *tablet, f Fault) {
+	if f.Kind != "slow-applier" { // a primary has no applier
+		w.checker.recordFault(t, f.For)
 	}
 	killServer := func() {
 		t.brokenUntil = max(t.brokenUntil, w.Now()+f.For)
@@ -180,7 +181,7 @@ func (w *world) strikeTablet(t *tablet, f Fault) {
 			}
 		})
 	}
-	switch f.What {
+	switch f.Kind {
 	case "kill-server":
 		killServer()
 	case "kill-agent":
@@ -201,23 +202,23 @@ func (w *world) strikeTablet(t *tablet, f Fault) {
 		t.server.applyEvery = 300 * time.Millisecond
 		w.After(f.For, func() { t.server.applyEvery = time.Millisecond })
 	case "planned":
-		w.ask(f)
+		w.requestPlannedReparent(f)
 	default:
-		panic("no such fault: " + f.What)
+		panic("no such fault: " + f.Kind)
 	}
 }
 
-// abort is how long MariaDB bears writes that wait for room on its disk.
-const abort = 8 * time.Second
+// diskFullAbortDelay is how long MariaDB lets writes wait on a full disk before it crashes.
+const diskFullAbortDelay = 8 * time.Second
 
 func (w *world) fillDisk(t *tablet, d time.Duration) {
 	s := t.server
 	s.diskFull = true
-	life := s.Life()
-	if s.mariadb && d > abort {
-		w.After(abort, func() {
-			if s.Up() && s.Life() == life && len(s.stuck) > 0 {
-				t.brokenUntil = max(t.brokenUntil, w.Now()+d-abort)
+	incarnation := s.Incarnation()
+	if s.mariadb && d > diskFullAbortDelay {
+		w.After(diskFullAbortDelay, func() {
+			if s.Up() && s.Incarnation() == incarnation && len(s.stuck) > 0 {
+				t.brokenUntil = max(t.brokenUntil, w.Now()+d-diskFullAbortDelay)
 				s.crash()
 			}
 		})
@@ -235,14 +236,14 @@ func (w *world) fillDisk(t *tablet, d time.Duration) {
 	})
 }
 
-// ask has a person ask the first control node for a hand-over.
-func (w *world) ask(Fault) {
+// requestPlannedReparent simulates an operator's request for a planned reparent on the first control node.
+func (w *world) requestPlannedReparent(Fault) {
 	n := w.nodes[0]
 	if !n.Up() || n.view == nil {
 		return
 	}
 	for _, t := range w.tablets {
-		w.judge.hurts(t, 0)
+		w.checker.recordFault(t, 0)
 	}
 	n.Spawn(func(p *engine.Proc) {
 		spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term})
@@ -256,18 +257,18 @@ func (w *world) ask(Fault) {
 		w.recoveries++
 		rec, err := workflow.New(workflow.Plan{
 			ID: fmt.Sprintf("%s.asked-%d", keyspaceName, w.recoveries), Kind: string(analysis.PlannedReparent), Spec: spec, Claims: w.claims(),
-			Operation: workflow.Operation{Name: operation, Steps: steps, By: "a person", GiveUpAt: n.wall().Add(giveUp)},
+			Operation: workflow.Operation{Name: operation, Steps: steps, By: "operator", Deadline: n.wall().Add(workflowTimeout)},
 		}, n.wall())
 		if err != nil {
 			panic(err)
 		}
 		n.own[rec.GetId()] = true
 		_, err = w.topology(p).CreateWorkflow(ctx, rec)
-		w.log("a person asks for %s: %v", rec.GetId(), err)
+		w.log("operator requests %s: %v", rec.GetId(), err)
 	})
 }
 
-// Shrink drops faults one by one, and then what makes the network and the clocks bad, as long as the same invariant is broken.
+// Shrink minimizes a failing script. It removes faults one at a time and then network noise and clock skew, as long as the same invariant is violated.
 func Shrink(s Script) Script {
 	broken := invariant(Run(s).Err)
 	same := func(c Script) bool { return invariant(Run(c).Err) == broken }
@@ -282,7 +283,7 @@ func Shrink(s Script) Script {
 	}
 	for _, simpler := range []func(*Script){
 		func(c *Script) { c.Hidden = nil }, func(c *Script) { c.Network = "calm" }, func(c *Script) { c.Skew, c.Drift = 0, 0 },
-		func(c *Script) { c.Nodes = c.fewest() }, func(c *Script) { c.Gateways = 1 },
+		func(c *Script) { c.Nodes = c.minNodes() }, func(c *Script) { c.Gateways = 1 },
 	} {
 		c := s
 		if simpler(&c); same(c) {
@@ -292,9 +293,9 @@ func Shrink(s Script) Script {
 	return s
 }
 
-// fewest is how few control nodes a script makes sense with: a deaf one alone can do nothing.
-func (s Script) fewest() int {
-	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.What == "deaf" }) {
+// minNodes returns the minimum number of control nodes for the script. A node that is partitioned from all tablets needs a second one to take over.
+func (s Script) minNodes() int {
+	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "deaf" }) {
 		return min(s.Nodes, 2)
 	}
 	return 1

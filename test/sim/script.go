@@ -13,47 +13,45 @@ import (
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
 
-// Script is a run: what the cluster is like and what happens to it. Two runs of one script are the same, event by event.
+// Script defines a run: the cluster configuration and the faults. Runs of the same script are identical, event by event.
 type Script struct {
 	Seed                     uint64
 	Flavor                   string // mysql or mariadb
 	Durability               string // none, semi_sync or cross_cell
 	Tablets, Nodes, Gateways int
-	// Shares says that control nodes leave the shard to the one that owns it, as they do; otherwise all act at once, as they may for a moment.
-	Shares bool
-	// StepEvery is the least pause between two looks of a control node.
+	// ShardOwnership makes control nodes defer to the shard's owner, as in production. Otherwise all nodes act concurrently, which can also happen briefly in production.
+	ShardOwnership bool
+	// StepEvery is the minimum interval between a control node's analysis passes.
 	StepEvery time.Duration
-	// Skew is how far clocks may be off, Drift how much faster or slower they may run (0.01 is 1 %).
+	// Skew is the maximum clock offset. Drift is the maximum clock rate error (0.01 is 1%).
 	Skew  time.Duration
 	Drift float64
 	// Network is calm, rough or bad.
 	Network string
-	// Hidden are fields that agents do not report, as ALIAS:PATH.
+	// Hidden lists the fields that agents do not report, as ALIAS:PATH.
 	Hidden []string
 	Bug    Bug
 	Faults []Fault
-	// Verbose keeps a log of the run; it changes nothing else and is no part of a script's text.
+	// Verbose enables the run log. It does not affect the run and is not part of the script's text.
 	Verbose bool
 }
 
-// Fault is something that happens to the cluster for a while.
+// Fault is a temporary failure injected into the cluster.
 type Fault struct {
-	// On is the moment from which At counts, the first one of its name; empty counts from the beginning. A fault whose moment does not
-	// come before all others are over does not happen.
+	// On names the trigger whose first occurrence At is relative to. If it is empty, At is relative to the start of the run. The fault is skipped if its trigger does not fire before the other faults have ended.
 	On   string
 	At   time.Duration
-	What string
-	// Who are tablets, control nodes or gateways by name or by role (see roles), or etcd. A cut has two, from and to; a split two that lose one
-	// another; a partition those on one side of it.
-	Who []string
-	For time.Duration
+	Kind string
+	// Targets lists tablets, control nodes, gateways or etcd, by name or by role (see world.resolve). A "cut" takes the sender and the receiver, a "split" the two hosts to separate, and a "partition" the hosts on one side.
+	Targets []string
+	For     time.Duration
 }
 
-// String is one line of a script.
+// String returns the fault as a line of a script.
 func (f Fault) String() string {
-	out := fmt.Sprintf("at %v %s %s", f.At, f.What, strings.Join(f.Who, " "))
+	out := fmt.Sprintf("at %v %s %s", f.At, f.Kind, strings.Join(f.Targets, " "))
 	if f.On != "" {
-		out = fmt.Sprintf("on %s %v %s %s", f.On, f.At, f.What, strings.Join(f.Who, " "))
+		out = fmt.Sprintf("on %s %v %s %s", f.On, f.At, f.Kind, strings.Join(f.Targets, " "))
 	}
 	if f.For > 0 {
 		out += fmt.Sprintf(" for %v", f.For)
@@ -61,12 +59,12 @@ func (f Fault) String() string {
 	return out
 }
 
-// String is the script's text; Parse reads it.
+// String returns the script in the format that Parse reads.
 func (s Script) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d\nflavor %s\ndurability %s\ntablets %d\nnodes %d\ngateways %d\nstep %v\nskew %v\ndrift %v\nnetwork %s\n",
 		s.Seed, s.Flavor, s.Durability, s.Tablets, s.Nodes, s.Gateways, s.StepEvery, s.Skew, s.Drift, s.Network)
-	if s.Shares {
+	if s.ShardOwnership {
 		fmt.Fprintln(&b, "shares true")
 	}
 	for _, h := range s.Hidden {
@@ -119,7 +117,7 @@ func (s *Script) set(words []string) (err error) {
 	case "gateways":
 		s.Gateways, err = strconv.Atoi(value)
 	case "shares":
-		s.Shares, err = strconv.ParseBool(value)
+		s.ShardOwnership, err = strconv.ParseBool(value)
 	case "step":
 		s.StepEvery, err = time.ParseDuration(value)
 	case "skew":
@@ -142,22 +140,22 @@ func (s *Script) set(words []string) (err error) {
 		f.On = value
 		s.Faults = append(s.Faults, f)
 	default:
-		err = fmt.Errorf("%q is no word of scripts", words[0])
+		err = fmt.Errorf("unknown keyword %q", words[0])
 	}
 	return err
 }
 
 func parseFault(words []string) (f Fault, err error) {
 	if len(words) == 0 {
-		return f, errors.New("when and what are missing")
+		return f, errors.New("fault time and kind are missing")
 	}
 	if f.At, err = time.ParseDuration(words[0]); err != nil {
 		return f, err
 	}
 	if len(words) < 2 {
-		return f, fmt.Errorf("what happens at %v is missing", f.At)
+		return f, fmt.Errorf("the kind of the fault at %v is missing", f.At)
 	}
-	f.What = words[1]
+	f.Kind = words[1]
 	rest := words[2:]
 	if n := len(rest); n >= 2 && rest[n-2] == "for" {
 		if f.For, err = time.ParseDuration(rest[n-1]); err != nil {
@@ -165,29 +163,29 @@ func parseFault(words []string) (f Fault, err error) {
 		}
 		rest = rest[:n-2]
 	}
-	f.Who = rest
+	f.Targets = rest
 	return f, nil
 }
 
-// noise is what the script's network does to messages.
+// noise returns the delay, loss and duplication settings of the script's network.
 func (s Script) noise() engine.Noise {
 	switch s.Network {
 	case "rough":
-		return engine.Noise{Least: time.Millisecond, Most: 20 * time.Millisecond, Loss: 0.002, Repeat: 0.01, Slow: 0.02, SlowFor: 300 * time.Millisecond}
+		return engine.Noise{MinDelay: time.Millisecond, MaxDelay: 20 * time.Millisecond, Loss: 0.002, Duplicate: 0.01, Slow: 0.02, SlowFor: 300 * time.Millisecond}
 	case "bad":
-		return engine.Noise{Least: time.Millisecond, Most: 60 * time.Millisecond, Loss: 0.01, Repeat: 0.03, Slow: 0.05, SlowFor: time.Second}
+		return engine.Noise{MinDelay: time.Millisecond, MaxDelay: 60 * time.Millisecond, Loss: 0.01, Duplicate: 0.03, Slow: 0.05, SlowFor: time.Second}
 	}
-	return engine.Noise{Least: 200 * time.Microsecond, Most: 2 * time.Millisecond}
+	return engine.Noise{MinDelay: 200 * time.Microsecond, MaxDelay: 2 * time.Millisecond}
 }
 
-// hiddenOf are the fields that a tablet's agent does not report.
-func (s Script) hiddenOf(alias string) []presence.Path {
+// hiddenFields returns the fields that a tablet's agent does not report.
+func (s Script) hiddenFields(alias string) []presence.Path {
 	var out []presence.Path
 	for _, h := range s.Hidden {
-		if who, path, ok := strings.Cut(h, ":"); ok && who == alias {
+		if target, path, ok := strings.Cut(h, ":"); ok && target == alias {
 			paths, err := presence.ParsePaths(&tabletv1.FullStatus{}, path)
 			if err != nil {
-				panic(err) // scripts are written by Draw
+				panic(err) // scripts come from Generate
 			}
 			out = append(out, paths...)
 		}
@@ -197,7 +195,7 @@ func (s Script) hiddenOf(alias string) []presence.Path {
 
 func (s Script) alias(i int) string { return fmt.Sprintf("%c-%d", 'a'+i%2, i+1) }
 
-// names are all programs that can be cut off.
+// names returns the names of all tablets, control nodes and gateways.
 func (s Script) names() []string {
 	var out []string
 	for i := range s.Tablets {
@@ -212,9 +210,9 @@ func (s Script) names() []string {
 	return out
 }
 
-// end is when the last fault is over, as far as that is known beforehand.
+// end returns when the last fault without a trigger ends.
 func (s Script) end() time.Duration {
-	end := calmFor
+	end := warmup
 	for _, f := range s.Faults {
 		if f.On == "" {
 			end = max(end, f.At+f.For)

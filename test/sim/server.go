@@ -12,73 +12,72 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// What a server answers to a statement.
+// Errors that a server returns for a statement.
 var (
-	errReadOnly = errors.New("the server is read-only")
-	errOffline  = errors.New("the server is in offline mode")
-	errCut      = errors.New("the connection was cut")
-	errDiskFull = errors.New("the disk is full")
-	errBlocked  = errors.New("making the server read-only waits for commits that nobody acknowledges")
+	errReadOnly   = errors.New("the server is read-only")
+	errOffline    = errors.New("the server is in offline mode")
+	errConnKilled = errors.New("the connection was killed")
+	errDiskFull   = errors.New("the disk is full")
+	errBlocked    = errors.New("setting read_only is blocked by unacknowledged commits")
 )
 
-// txn is a transaction in a binlog. It is shared by all servers that have it, and never changed.
+// txn is a transaction in a binlog. It is immutable and shared by all servers that have it.
 type txn struct {
-	// server and seq are its GTID: on MariaDB seq counts on over all servers, on MySQL each counts its own.
+	// server and seq form the GTID. The sequence is global on MariaDB and per server on MySQL.
 	server uint32
 	seq    uint64
-	// write is what a client wrote, 0 for none; reign the term that it begins, 0 for none.
+	// write is the ID of the client write, and term is the primary term that this transaction starts. Each is 0 if it does not apply.
 	write int
-	reign uint64
+	term  uint64
 	// at is when it was written.
 	at time.Duration
 }
 
-// session is a connection of an application.
-type session struct{ cut bool }
+// session is an application connection.
+type session struct{ killed bool }
 
-// commit is a write whose client waits.
+// commit is a write whose client is waiting for the result.
 type commit struct {
-	// at is its place in the binlog.
+	// at is the length of the binlog up to and including this transaction.
 	at    int
 	conn  *session
 	reply func(error)
 }
 
-// server is a model of one MySQL or MariaDB server: what is on its disk, and what is lost when it dies. Its rules are those that
-// experiments with both families have shown.
+// server models the durable and volatile state of a MySQL or MariaDB server. Its behavior is based on experiments with both flavors.
 type server struct {
 	*engine.Actor
 	w       *world
 	tab     *tablet
 	mariadb bool
 
-	// The binlog; all but the last are visible: log[:visible] is.
-	log     []*txn
+	// Only binlog[:visible] is committed in the storage engine and visible to reads.
+	binlog  []*txn
 	visible int
-	// relay is what was received and is not applied. MySQL keeps it over a restart.
+	// relay holds the transactions that are received but not yet applied. MySQL keeps them across a restart.
 	relay []*txn
-	// source is whom it is set up to replicate from.
+	// source is the configured replication source.
 	source *tablet
 
-	// What follows is lost with the process.
-	readOnly, offline       bool
-	sourceSide, replicaSide bool
-	receiver                receiver
-	applier                 bool
-	received                gtid.Position // MariaDB: what the receiver has got since the server's start
-	dumps                   map[*server]*dump
-	waiting                 []commit
-	blocking                int // statements that would make it read-only and wait
-	sessions                []*session
-	noTx, yesTx             uint64
-	diskFull                bool
-	stuck                   []commit // MariaDB on a full disk: writes that hang
-	applyEvery              time.Duration
-	startedAt               time.Duration
-	applying                bool
-	seenReign               uint64
-	cachedLen               int
-	cachedSet               gtid.Set
+	// The remaining fields are lost when the process exits.
+	readOnly, offline               bool
+	semiSyncSource, semiSyncReplica bool
+	receiver                        receiver
+	applier                         bool
+	received                        gtid.Position // MariaDB: received position since startup
+	dumps                           map[*server]*dump
+	waiting                         []commit
+	blocking                        int // pending statements that set read_only
+	sessions                        []*session
+	noTx, yesTx                     uint64
+	diskFull                        bool
+	stuck                           []commit // MariaDB on a full disk: writes that hang
+	applyEvery                      time.Duration
+	startedAt                       time.Duration
+	applying                        bool
+	writableTerm                    uint64
+	cachedLen                       int
+	cachedSet                       gtid.Set
 }
 
 func newServer(w *world, t *tablet) *server {
@@ -87,17 +86,17 @@ func newServer(w *world, t *tablet) *server {
 	return s
 }
 
-// start starts the server's process: closed, without replication running.
+// start starts the server fenced and with replication stopped.
 func (s *server) start(primary bool) {
 	s.Start()
 	if !s.mariadb || primary {
-		s.visible = len(s.log) // recovery commits what is in the binlog
+		s.visible = len(s.binlog) // crash recovery commits the whole binlog
 	} else {
-		s.log = s.log[:s.visible] // what the engine had not committed is cut off the binlog
+		s.binlog = s.binlog[:s.visible] // truncate transactions that the engine had not committed
 		s.cachedLen = 0
 	}
 	s.readOnly, s.offline = true, !s.mariadb
-	s.sourceSide, s.replicaSide = false, false
+	s.semiSyncSource, s.semiSyncReplica = false, false
 	s.receiver, s.applier, s.applying = receiver{}, false, false
 	if s.mariadb {
 		s.relay, s.received = nil, gtid.Position{}
@@ -106,16 +105,16 @@ func (s *server) start(primary bool) {
 	s.waiting, s.stuck, s.sessions, s.blocking = nil, nil, nil, 0
 	s.noTx, s.yesTx = 0, 0
 	s.startedAt = s.w.Now()
-	if s.w.bug(bugOpensAtStart) {
+	if s.w.bug(bugWritableAtStart) {
 		s.readOnly, s.offline = false, false
 	}
 }
 
-// crash ends the process. Clients that wait are told nothing.
+// crash kills the process. Waiting clients get no response.
 func (s *server) crash() {
 	if s.Up() {
 		s.Kill()
-		for s.mariadb && s.visible > 0 && s.unflushed(s.log[s.visible-1]) {
+		for s.mariadb && s.visible > 0 && s.unflushed(s.binlog[s.visible-1]) {
 			s.visible--
 		}
 		s.waiting, s.sessions = nil, nil
@@ -123,50 +122,50 @@ func (s *server) crash() {
 	}
 }
 
-// flushEvery is how often MariaDB's engine writes down what it has committed. Until then only the binlog has it, whatever clients were told.
-const flushEvery = time.Second
+// flushInterval is how often MariaDB's storage engine flushes its commits. Until then a commit is durable only in the binlog, even if the client has received OK.
+const flushInterval = time.Second
 
-// unflushed says that a write which the server has committed as a primary is prepared again after a crash.
+// unflushed reports whether a write that this server committed as primary would revert to the prepared state after a crash.
 func (s *server) unflushed(t *txn) bool {
-	return t.server == s.tab.id && t.write != 0 && s.w.Now()-t.at < flushEvery
+	return t.server == s.tab.id && t.write != 0 && s.w.Now()-t.at < flushInterval
 }
 
-// usable says whether the server answers statements.
+// usable reports whether the server responds to statements.
 func (s *server) usable() bool { return s.Up() && !s.Paused() }
 
-// executed is the server's whole position.
+// executed returns the server's executed GTID position.
 func (s *server) executed() gtid.Position {
 	if s.mariadb {
-		return s.at(len(s.log))
+		return s.at(len(s.binlog))
 	}
 	return s.at(s.visible)
 }
 
-// written is the position of the whole binlog, also of what waits for an acknowledgement: MySQL tells that by what is executed and owned.
-func (s *server) written() gtid.Position { return s.at(len(s.log)) }
+// written returns the position of the whole binlog, including commits that wait for an ACK. On MySQL this is gtid_executed plus gtid_owned.
+func (s *server) written() gtid.Position { return s.at(len(s.binlog)) }
 
-// at is the position of the first n transactions of the binlog.
+// at returns the position after the first n transactions of the binlog.
 func (s *server) at(n int) gtid.Position {
 	if s.mariadb {
 		var d gtid.Domains
 		if n > 0 {
-			d = d.Add(s.log[n-1].triple())
+			d = d.Add(s.binlog[n-1].triple())
 		}
-		return gtid.OfDomains(d)
+		return gtid.FromDomains(d)
 	}
 	if n < s.cachedLen {
 		s.cachedLen, s.cachedSet = 0, gtid.Set{}
 	}
 	for ; s.cachedLen < n; s.cachedLen++ {
-		t := s.log[s.cachedLen]
+		t := s.binlog[s.cachedLen]
 		s.cachedSet = s.cachedSet.Add(sid(t.server), int64(t.seq))
 	}
-	return gtid.OfSet(s.cachedSet)
+	return gtid.FromSet(s.cachedSet)
 }
 
 func (t *txn) triple() gtid.Triple { return gtid.Triple{Domain: 0, Server: t.server, Seq: t.seq} }
 
-// sid is the UUID of a server by its number.
+// sid derives a server's UUID from its server ID.
 func sid(id uint32) gtid.SID {
 	var s gtid.SID
 	s.UUID[15] = byte(id)
@@ -175,10 +174,10 @@ func sid(id uint32) gtid.SID {
 
 func uuid(id uint32) string { return fmt.Sprintf("00000000-0000-0000-0000-%012x", id) }
 
-// position is executed as text, for those who are told.
+// position returns the executed position as text.
 func (s *server) position() string { return s.executed().String() }
 
-// receivedText is what it says it has received; nil if it does not know, as MariaDB after a restart.
+// receivedText returns the received position as text, or nil if it is unknown, as on MariaDB after a restart.
 func (s *server) receivedText() *string {
 	if s.mariadb {
 		if !s.received.Known() {
@@ -190,37 +189,37 @@ func (s *server) receivedText() *string {
 	for _, t := range s.relay {
 		set = set.Add(sid(t.server), int64(t.seq))
 	}
-	return proto.String(gtid.OfSet(set).String())
+	return proto.String(gtid.FromSet(set).String())
 }
 
-// lastReign is the newest reign that the visible rows tell of.
-func (s *server) lastReign() uint64 {
+// lastTerm returns the latest primary term recorded in the visible transactions.
+func (s *server) lastTerm() uint64 {
 	for i := s.visible - 1; i >= 0; i-- {
-		if s.log[i].reign != 0 {
-			return s.log[i].reign
+		if s.binlog[i].term != 0 {
+			return s.binlog[i].term
 		}
 	}
 	return 0
 }
 
-// nextSeq is the number of the server's next own transaction.
+// nextSeq returns the sequence number of the server's next local transaction.
 func (s *server) nextSeq() uint64 {
-	for i := len(s.log) - 1; i >= 0; i-- {
-		if s.mariadb || s.log[i].server == s.tab.id {
-			return s.log[i].seq + 1
+	for i := len(s.binlog) - 1; i >= 0; i-- {
+		if s.mariadb || s.binlog[i].server == s.tab.id {
+			return s.binlog[i].seq + 1
 		}
 	}
 	return 1
 }
 
-// own appends a transaction of the server's own to the binlog, and sends it to its replicas.
-func (s *server) own(write int, reign uint64) int {
-	s.log = append(s.log, &txn{server: s.tab.id, seq: s.nextSeq(), write: write, reign: reign, at: s.w.Now()})
-	s.feed()
-	return len(s.log)
+// appendLocal appends a local transaction to the binlog and sends it to the replicas.
+func (s *server) appendLocal(write int, term uint64) int {
+	s.binlog = append(s.binlog, &txn{server: s.tab.id, seq: s.nextSeq(), write: write, term: term, at: s.w.Now()})
+	s.sendBinlog()
+	return len(s.binlog)
 }
 
-// login makes a session of an application.
+// login opens an application session.
 func (s *server) login() (*session, error) {
 	if s.offline {
 		return nil, errOffline
@@ -230,31 +229,31 @@ func (s *server) login() (*session, error) {
 	return conn, nil
 }
 
-// write commits a client's write; reply tells it of the end, unless its session is cut before or the server dies.
+// write commits a client's write. It passes the result to reply, unless the session is killed or the server crashes first.
 func (s *server) write(conn *session, id int, reply func(error)) {
 	switch {
-	case conn.cut:
-		reply(errCut)
+	case conn.killed:
+		reply(errConnKilled)
 	case s.readOnly:
 		reply(errReadOnly)
 	case s.blocking > 0:
-		reply(errReadOnly) // it would queue behind the SET and then be refused
+		reply(errReadOnly) // it would queue behind SET read_only and then be rejected
 	case s.diskFull && s.mariadb:
 		s.stuck = append(s.stuck, commit{conn: conn, reply: reply})
 	case s.diskFull:
 		reply(errDiskFull)
 	default:
-		at := s.own(id, 0)
-		if !s.sourceSide {
+		at := s.appendLocal(id, 0)
+		if !s.semiSyncSource {
 			s.commitTo(at)
 			s.noTx++
-			s.w.ledger.certain(s, id)
+			s.w.history.recordAck(s, id)
 			reply(nil)
 			return
 		}
 		s.waiting = append(s.waiting, commit{at: at, conn: conn, reply: reply})
 		if s.w.bug(bugAckWithoutData) && len(s.dumps) > 0 {
-			s.acknowledged(at)
+			s.handleAck(at)
 		}
 	}
 }
@@ -262,8 +261,8 @@ func (s *server) write(conn *session, id int, reply func(error)) {
 // commitTo makes the first n transactions visible.
 func (s *server) commitTo(n int) { s.visible = max(s.visible, n) }
 
-// acknowledged lets the commits go that a replica has.
-func (s *server) acknowledged(n int) {
+// handleAck completes the waiting commits among the first n transactions.
+func (s *server) handleAck(n int) {
 	var rest []commit
 	for _, c := range s.waiting {
 		if c.at > n {
@@ -277,22 +276,21 @@ func (s *server) acknowledged(n int) {
 	s.waiting = rest
 }
 
-// release answers a waiting commit.
+// release responds to the client of a waiting commit.
 func (s *server) release(c commit, err error) {
-	if c.conn.cut {
-		err = errCut
+	if c.conn.killed {
+		err = errConnKilled
 	}
 	if err == nil {
-		s.w.ledger.certain(s, s.log[c.at-1].write)
+		s.w.history.recordAck(s, s.binlog[c.at-1].write)
 	}
 	c.reply(err)
 }
 
-// cutClients ends the sessions of applications: on MySQL nobody comes in again, and threads that wait for an acknowledgement stay;
-// on MariaDB they end, and what they had written is visible.
-func (s *server) cutClients() {
+// disconnectClients kills the application sessions. MySQL then rejects logins, and commits that wait for an ACK stay blocked. On MariaDB these commits end and their writes become visible.
+func (s *server) disconnectClients() {
 	for _, c := range s.sessions {
-		c.cut = true
+		c.killed = true
 	}
 	s.sessions = nil
 	if !s.mariadb {
@@ -301,81 +299,80 @@ func (s *server) cutClients() {
 	}
 	waiting := append(s.waiting, s.stuck...)
 	s.waiting, s.stuck = nil, nil
-	s.visible = len(s.log)
+	s.visible = len(s.binlog)
 	for _, c := range waiting {
-		c.reply(errCut)
+		c.reply(errConnKilled)
 	}
 }
 
-// letGo turns the source's side of semi-sync off, which answers OK to all that still wait.
-func (s *server) letGo() {
-	s.sourceSide = false
+// unblockSemiSyncWaiters disables source-side semi-sync, which returns OK to all clients that are still waiting.
+func (s *server) unblockSemiSyncWaiters() {
+	s.semiSyncSource = false
 	waiting := s.waiting
 	s.waiting = nil
-	s.visible = len(s.log)
+	s.visible = len(s.binlog)
 	for _, c := range waiting {
 		s.release(c, nil)
 	}
 }
 
-// settable says whether making the server read-only would come through now.
-func (s *server) settable() bool { return len(s.waiting) == 0 && len(s.stuck) == 0 }
+// canSetReadOnly reports whether setting read_only would succeed without blocking.
+func (s *server) canSetReadOnly() bool { return len(s.waiting) == 0 && len(s.stuck) == 0 }
 
-// sql has the own agent wait for an answer of the server: false if it is dead, or stands still for too long.
-func (s *server) sql(p *engine.Proc, limit time.Duration) bool {
+// waitResponsive simulates a query from the local agent. It returns false if the server is down or stays paused for longer than limit.
+func (s *server) waitResponsive(p *engine.Proc, limit time.Duration) bool {
 	p.Sleep(time.Millisecond)
-	life := s.Life()
+	incarnation := s.Incarnation()
 	p.Until(limit, 50*time.Millisecond, func() bool { return !s.Up() || !s.Paused() })
-	return s.usable() && s.Life() == life
+	return s.usable() && s.Incarnation() == incarnation
 }
 
-// fence cuts clients off and makes the server read-only, in that order. With release, commits that nobody acknowledges are let
-// go when they are in the way; else it fails with errBlocked when the limit is over, and is taken back.
+// fence disconnects clients and then makes the server read-only. If unacknowledged commits block that and release is true, it unblocks them. Otherwise it cancels the attempt on timeout and returns errBlocked.
 func (s *server) fence(p *engine.Proc, limit time.Duration, release bool) error {
 	alive := func() bool { return s.usable() }
 	if !alive() {
 		return errDown
 	}
-	life := s.Life()
+	incarnation := s.Incarnation()
 	s.blocking++
 	defer func() {
-		if s.Up() && s.Life() == life {
+		if s.Up() && s.Incarnation() == incarnation {
 			s.blocking--
 		}
 	}()
-	if s.w.bug(bugReleasesBeforeCutting) {
-		s.letGo()
+	if s.w.bug(bugUnblocksBeforeDisconnect) {
+		s.unblockSemiSyncWaiters()
 	}
-	s.cutClients()
-	if !p.Until(min(limit, 2*time.Second), 20*time.Millisecond, func() bool { return !alive() || s.settable() }) && release && alive() {
-		s.letGo()
+	s.disconnectClients()
+	if !p.Until(min(limit, 2*time.Second), 20*time.Millisecond, func() bool { return !alive() || s.canSetReadOnly() }) && release && alive() {
+		s.unblockSemiSyncWaiters()
 	}
-	if !alive() || s.Life() != life {
-		return errSlow
+	if !alive() || s.Incarnation() != incarnation {
+		return errServerTimeout
 	}
-	if !s.settable() {
+	if !s.canSetReadOnly() {
 		return errBlocked
 	}
 	s.readOnly = true
-	s.w.moment(serverCloses)
+	s.w.trigger(serverFenced)
 	return nil
 }
 
-// closed says whether the server takes no writes of applications.
-func (s *server) closed() bool { return s.readOnly }
+// fenced reports whether the server rejects application writes.
+func (s *server) fenced() bool { return s.readOnly }
 
-// accepts says whether an application that connects now could write.
-func (s *server) accepts() bool {
+// acceptsWrites reports whether a new application connection could write.
+func (s *server) acceptsWrites() bool {
 	return s.Up() && !s.readOnly && !s.offline && s.blocking == 0 && !s.diskFull
 }
 
-// acknowledges says whether a write could be answered with OK: nobody has to acknowledge it, or a replica would.
-func (s *server) acknowledges() bool {
-	if !s.sourceSide {
+// canCommit reports whether a write could return OK, because semi-sync is off or a replica would send an ACK.
+func (s *server) canCommit() bool {
+	if !s.semiSyncSource {
 		return true
 	}
 	for r, d := range s.dumps {
-		if d.semi && r.Up() && r.receiver.of(s, d) {
+		if d.semi && r.Up() && r.receiver.connectedVia(s, d) {
 			return true
 		}
 	}
@@ -386,9 +383,9 @@ func (s *server) String() string {
 	if !s.Up() {
 		return s.tab.alias + " dead"
 	}
-	out := s.tab.alias + " at " + s.position() + " (" + strconv.Itoa(s.visible) + "/" + strconv.Itoa(len(s.log)) + ")"
-	if !s.closed() {
-		out += " open"
+	out := s.tab.alias + " at " + s.position() + " (" + strconv.Itoa(s.visible) + "/" + strconv.Itoa(len(s.binlog)) + ")"
+	if !s.fenced() {
+		out += " writable"
 	}
 	if s.offline {
 		out += " offline"
@@ -396,11 +393,11 @@ func (s *server) String() string {
 	if s.source != nil {
 		out += " from " + s.source.alias + " " + s.receiver.state()
 	}
-	if s.sourceSide {
+	if s.semiSyncSource {
 		out += " semi-sync"
 	}
 	if n := len(s.waiting); n > 0 {
-		out += fmt.Sprintf(" %d wait", n)
+		out += fmt.Sprintf(" %d waiting", n)
 	}
 	return out
 }

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	// nodeKeys is where control nodes are registered.
-	nodeKeys = "nodes/"
-	// ownedAfter is how long nothing must have happened to a workflow until the shard's owner has looked. Who has begun it works on it at once.
-	ownedAfter = time.Second
+	// nodesPrefix is the key prefix of control node registrations.
+	nodesPrefix = "nodes/"
+	// takeoverDelay is how long a workflow must be unchanged before the shard's owner picks it up. The node that started it runs it immediately.
+	takeoverDelay = time.Second
 )
 
-// register keeps a node registered, as share.Member does.
+// register keeps the node's registration alive, as orch.Member does.
 func (n *node) register(p *engine.Proc) {
 	t := n.w.topology(p)
 	var lease topo.LeaseID
@@ -27,60 +27,60 @@ func (n *node) register(p *engine.Proc) {
 		var err error
 		if lease == 0 {
 			var id topo.LeaseID
-			if id, err = t.Grant(ctx, share.Life); err == nil {
-				_, err = t.Txn(ctx, nil, []topo.Op{{Key: nodeKeys + n.Name, Value: []byte(n.Name), Lease: id}})
+			if id, err = t.Grant(ctx, share.RegistrationTTL); err == nil {
+				_, err = t.Txn(ctx, nil, []topo.Op{{Key: nodesPrefix + n.Name, Value: []byte(n.Name), Lease: id}})
 			}
 			if err == nil {
 				lease = id
 			}
 		} else if _, err = t.KeepAlive(ctx, lease); errors.Is(err, topo.ErrNotFound) {
-			lease, n.registered = 0, time.Time{}
+			lease, n.registeredUntil = 0, time.Time{}
 			continue
 		}
 		if err == nil {
-			n.registered = sent.Add(share.Life - share.Life/8)
+			n.registeredUntil = sent.Add(share.RegistrationTTL - share.RegistrationTTL/8)
 		}
-		p.Sleep(share.Life / 4)
+		p.Sleep(share.RegistrationTTL / 4)
 	}
 }
 
-// elsewhere says why a node does not act on the shard, and for how long it leaves what is due to the one that does.
-func (n *node) elsewhere() (string, time.Duration) {
-	const thing = keyspaceName + "/" + shardName
-	switch owner := share.Owner(n.view.nodes, thing); {
-	case !n.w.spec.Shares:
+// deferToOwner returns why this node does not act on the shard, or "" if it does. It also returns how long the node leaves a due recovery to the owner.
+func (n *node) deferToOwner() (string, time.Duration) {
+	const shardPath = keyspaceName + "/" + shardName
+	switch owner := share.Owner(n.view.nodes, shardPath); {
+	case !n.w.spec.ShardOwnership:
 		return "", 0
-	case !n.wall().Before(n.registered) || owner == "":
-		return "it is not certain to be registered", 0
+	case !n.wall().Before(n.registeredUntil) || owner == "":
+		return "the node's registration may have expired", 0
 	case owner != n.Name:
-		return owner + " acts", share.PatienceOf(n.Name, n.view.nodes, thing)
+		return owner + " owns the shard", share.TakeoverDelayFor(n.Name, n.view.nodes, shardPath)
 	}
 	return "", 0
 }
 
-// sighting is when a node first saw a workflow as it stands.
-type sighting struct {
+// observedRevision records when a node first saw a workflow's current revision.
+type observedRevision struct {
 	revision int64
 	at       time.Duration
 }
 
-// takes says whether a node works on a workflow that has something to do.
-func (n *node) takes(e topo.WorkflowEntry) bool {
+// shouldRun reports whether the workflow has pending work and this node should run it.
+func (n *node) shouldRun(e topo.WorkflowEntry) bool {
 	id := e.Record.GetId()
-	if n.busy[id] || workflow.Next(e.Record).What == workflow.Nothing {
+	if n.busy[id] || workflow.Next(e.Record).Type == workflow.Nothing {
 		return false
 	}
-	if !n.w.spec.Shares || n.own[id] {
+	if !n.w.spec.ShardOwnership || n.own[id] {
 		return true
 	}
 	if n.seen[id].revision != e.Revision {
-		n.seen[id] = sighting{e.Revision, n.w.Now()}
+		n.seen[id] = observedRevision{e.Revision, n.w.Now()}
 	}
 	idle := n.w.Now() - n.seen[id].at
-	why, _ := n.elsewhere()
-	var heard []evidence.Observation
+	reason, _ := n.deferToOwner()
+	var observations []evidence.Observation
 	for _, t := range n.w.tablets {
-		heard = append(heard, n.streams[t].obs)
+		observations = append(observations, n.streams[t].obs)
 	}
-	return idle >= ownedAfter && share.TakesOver(why == "", share.Deaf(heard), idle)
+	return idle >= takeoverDelay && share.ShouldResume(reason == "", share.Partitioned(observations), idle)
 }

@@ -28,50 +28,48 @@ import (
 )
 
 var (
-	seed   = flag.Uint64("seed", 0, "TestScript: run this seed and print its run")
-	script = flag.String("script", "", "TestScript: run the script in this file and print its run")
-	plant  = flag.String("bug", "", "TestScript, TestSeeds: plant this bug")
-	first  = flag.Uint64("first", 1, "TestSeeds: the first seed")
-	count  = flag.Uint64("count", 0, "TestSeeds: how many seeds; 0 is 2,000, or 100,000 with PELORUS_LONG")
+	seed      = flag.Uint64("seed", 0, "TestScript: run this seed and print its log")
+	script    = flag.String("script", "", "TestScript: run the script in this file and print its log")
+	injectBug = flag.String("bug", "", "TestScript, TestSeeds: inject this bug")
+	first     = flag.Uint64("first", 1, "TestSeeds: the first seed")
+	count     = flag.Uint64("count", 0, "TestSeeds: number of seeds (default 2,000, or 100,000 with PELORUS_LONG)")
 )
 
-// short is how many seeds each test run tries, long how many PELORUS_LONG does.
-const short, long = 2_000, 100_000
+// Number of seeds in a normal test run and with PELORUS_LONG.
+const shortSeeds, longSeeds = 2_000, 100_000
 
-// garbage is how many percent of what lives may be garbage while seeds run: little lives for longer than its run, so a usual 100 would
-// spend a third of the time on collecting it.
-const garbage = 800
+// gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would spend a third of the time on garbage collection.
+const gcPercent = 800
 
 func seeds() uint64 {
 	switch {
 	case *count > 0:
 		return *count
 	case os.Getenv("PELORUS_LONG") != "":
-		return long
+		return longSeeds
 	}
-	return short
+	return shortSeeds
 }
 
-// failures is how many failing seeds are shrunk and printed before the rest is left.
-const failures = 3
+// maxFailures is the number of failing seeds to shrink and print before stopping.
+const maxFailures = 3
 
-// each draws scripts with a bug (or none) from the first seed on, and runs them side by side until look, which one at a time calls, says
-// false. It returns how many seeds were run.
-func each(bug sim.Bug, n uint64, look func(sim.Script, sim.Report) bool) uint64 {
-	defer debug.SetGCPercent(debug.SetGCPercent(garbage))
+// runConcurrently runs up to n generated scripts in parallel, with an optional bug, until visit returns false. Calls to visit are serialized. It returns the number of seeds run.
+func runConcurrently(bug sim.Bug, n uint64, visit func(sim.Script, sim.Report) bool) uint64 {
+	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 	var next, ran atomic.Uint64
-	var over atomic.Bool
+	var stop atomic.Bool
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
-			for i := next.Add(1) - 1; i < n && !over.Load(); i = next.Add(1) - 1 {
-				s := sim.Draw(*first+i, bug)
+			for i := next.Add(1) - 1; i < n && !stop.Load(); i = next.Add(1) - 1 {
+				s := sim.Generate(*first+i, bug)
 				r := sim.Run(s)
 				ran.Add(1)
 				mu.Lock()
-				if !look(s, r) {
-					over.Store(true)
+				if !visit(s, r) {
+					stop.Store(true)
 				}
 				mu.Unlock()
 			}
@@ -81,65 +79,65 @@ func each(bug sim.Bug, n uint64, look func(sim.Script, sim.Report) bool) uint64 
 	return ran.Load()
 }
 
-// TestSeeds runs clusters through what their seeds bring. A failing one is printed as a script, without what it does not need.
+// TestSeeds runs randomly generated scripts and prints a minimized script for each failure.
 func TestSeeds(t *testing.T) {
-	cures, writes, failed := map[analysis.Recovery]int{}, 0, 0
+	recoveries, writes, failed := map[analysis.Recovery]int{}, 0, 0
 	began := time.Now()
-	ran := each(sim.Bug(*plant), seeds(), func(s sim.Script, r sim.Report) bool {
+	ran := runConcurrently(sim.Bug(*injectBug), seeds(), func(s sim.Script, r sim.Report) bool {
 		writes += r.Writes
-		for c, n := range r.Cures {
-			cures[c] += n
+		for c, n := range r.Recoveries {
+			recoveries[c] += n
 		}
 		if r.Err != nil {
 			failed++
 			report(t, s)
 		}
-		return failed < failures
+		return failed < maxFailures
 	})
-	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v", ran, time.Since(began).Round(time.Second), writes, cures)
-	if failed > 0 || ran < short {
+	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v", ran, time.Since(began).Round(time.Second), writes, recoveries)
+	if failed > 0 || ran < shortSeeds {
 		return
 	}
-	// What never happens is not tried.
+	// Check that the seeds exercise each kind of recovery.
 	for _, c := range []analysis.Recovery{analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.SetSource} {
-		if cures[c] < 5 {
-			t.Errorf("%s was begun %d times: the seeds do not try it", c, cures[c])
+		if recoveries[c] < 5 {
+			t.Errorf("%s started only %d times; the seeds do not exercise it enough", c, recoveries[c])
 		}
 	}
 }
 
-// found says whether a bug shows by what it does, and not only because the shard does not recover.
+// found reports whether the run violated a safety invariant, as opposed to merely failing to recover.
 func found(r sim.Report) bool {
 	var v *sim.Violation
-	return errors.As(r.Err, &v) && v.Invariant != sim.NeverWell
+	return errors.As(r.Err, &v) && v.Invariant != sim.NeverHealthy
 }
 
-// within is how many plain seeds find each planted bug: an order of magnitude more than they have needed.
-const within = 4_000
+// maxSeedsPerBug is the number of seeds within which each injected bug must be detected. It is about ten times the number needed so far.
+const maxSeedsPerBug = 4_000
 
-// TestSeedsFindBugs: what seeds draw finds the planted bugs too, and not only the scripts that were written for them.
+// TestSeedsFindBugs checks that random scripts, and not only the handwritten ones, detect the injected bugs.
 func TestSeedsFindBugs(t *testing.T) {
 	if os.Getenv("PELORUS_LONG") == "" {
-		t.Skip("it takes minutes: set PELORUS_LONG=1")
+		t.Skip("takes minutes; set PELORUS_LONG=1 to run it")
 	}
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {
-			var by error
-			ran := each(b, within, func(_ sim.Script, r sim.Report) bool {
+			var violation error
+			ran := runConcurrently(b, maxSeedsPerBug, func(_ sim.Script, r sim.Report) bool {
 				if found(r) {
-					by = r.Err
+					violation = r.Err
 				}
-				return by == nil
+				return violation == nil
 			})
-			if by == nil {
+			if violation == nil {
 				t.Fatalf("not found by %d seeds", ran)
 			}
-			t.Logf("found by %d seeds: %v", ran, by)
+			t.Logf("found by %d seeds: %v", ran, violation)
 		})
 	}
 }
 
-// report shows a failing run, shrunk.
+// report minimizes a failing script and prints it with its log.
 func report(t *testing.T, s sim.Script) {
 	small := sim.Shrink(s)
 	small.Verbose = true
@@ -160,22 +158,22 @@ func TestScript(t *testing.T) {
 			t.Fatal(err)
 		}
 	case *seed != 0:
-		s = sim.Draw(*seed, sim.Bug(*plant))
+		s = sim.Generate(*seed, sim.Bug(*injectBug))
 	default:
-		t.Skip("give -seed N or -script FILE")
+		t.Skip("requires -seed N or -script FILE")
 	}
 	s.Verbose = true
 	r := sim.Run(s)
-	t.Logf("%v\n%s\n%d writes, recoveries %v, %v", s, strings.Join(r.Log, "\n"), r.Writes, r.Cures, r.Took)
+	t.Logf("%v\n%s\n%d writes, recoveries %v, %v", s, strings.Join(r.Log, "\n"), r.Writes, r.Recoveries, r.Took)
 	if r.Err != nil {
 		t.Error(r.Err)
 	}
 }
 
-// TestSameRun: a run depends on its script alone, and a script on its text.
-func TestSameRun(t *testing.T) {
+// TestRunIsDeterministic checks that a script produces the same run after a round trip through its text form.
+func TestRunIsDeterministic(t *testing.T) {
 	for i := range uint64(20) {
-		s := sim.Draw(i, "")
+		s := sim.Generate(i, "")
 		s.Verbose = true
 		again, err := sim.Parse(s.String())
 		if err != nil {
@@ -183,19 +181,19 @@ func TestSameRun(t *testing.T) {
 		}
 		again.Verbose = true
 		if a, b := sim.Run(s), sim.Run(again); !slices.Equal(a.Log, b.Log) || a.Took != b.Took || a.Writes != b.Writes {
-			t.Errorf("seed %d runs in two ways:\n%v", i, s)
+			t.Errorf("seed %d is not deterministic:\n%v", i, s)
 		}
 	}
 }
 
 func TestParse(t *testing.T) {
 	for i := range uint64(300) {
-		s := sim.Draw(i, "ignores-term")
+		s := sim.Generate(i, "ignores-term")
 		if got, err := sim.Parse("# a comment\n\n" + s.String()); err != nil || got.String() != s.String() {
 			t.Fatalf("%v was read as %v: %v", s, got, err)
 		}
 	}
-	good := sim.Draw(1, "").String()
+	good := sim.Generate(1, "").String()
 	for _, bad := range []string{"", "seed", "seed x", "colour blue", "at", "at noon kill-server a-1", "at 1s", "at 1s isolate a-1 for ever", "on", "on lease-ends", "on lease-ends 1s", "step slow"} {
 		text := good + bad
 		if bad == "" {
@@ -207,8 +205,8 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestStepsAreTheRealOnes: the simulator performs what package reparent does, step by step.
-func TestStepsAreTheRealOnes(t *testing.T) {
+// TestStepsMatchRealReparents checks that the simulator runs the same steps as package reparent.
+func TestStepsMatchRealReparents(t *testing.T) {
 	spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1)})
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +216,7 @@ func TestStepsAreTheRealOnes(t *testing.T) {
 	}
 	for _, k := range reparent.Kinds(reparent.Deps{}) {
 		if k.Name() == reparent.Initial {
-			continue // a shard of the simulator has had its first primary
+			continue // simulated shards start with a primary
 		}
 		op, err := k.Operation(&workflowv1.Workflow{Spec: spec}, run.FirstOperation, nil)
 		if err != nil {
@@ -250,8 +248,8 @@ func load(t *testing.T, path string) sim.Script {
 	return s
 }
 
-// TestBugs: each planted bug is found, by what it does and not only because the shard does not recover, where the right code comes through.
-func TestBugs(t *testing.T) {
+// TestInjectedBugsAreDetected checks that each bug's script passes without the bug and violates a safety invariant with it.
+func TestInjectedBugsAreDetected(t *testing.T) {
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
@@ -261,14 +259,14 @@ func TestBugs(t *testing.T) {
 			}
 			s.Bug = b
 			if r := sim.Run(s); !found(r) {
-				t.Errorf("it is not found: %v", r.Err)
+				t.Errorf("the bug was not detected: %v", r.Err)
 			}
 		})
 	}
 }
 
-// TestFound runs what was found once and mended.
-func TestFound(t *testing.T) {
+// TestRegressions replays the scripts of bugs that have been fixed.
+func TestRegressions(t *testing.T) {
 	paths, err := filepath.Glob("testdata/found/*.txt")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("%d scripts: %v", len(paths), err)
@@ -283,28 +281,28 @@ func TestFound(t *testing.T) {
 	}
 }
 
-// TestDeafOwner: a primary that is gone for minutes is replaced, although the control node that owns the shard hears no tablet.
-func TestDeafOwner(t *testing.T) {
+// TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even though the shard's owner cannot reach any tablet.
+func TestFailoverWithPartitionedOwner(t *testing.T) {
 	for _, nodes := range []int{2, 3} {
 		s := load(t, "testdata/deaf-owner.txt")
 		s.Nodes, s.Verbose = nodes, true
-		if r := sim.Run(s); r.Err != nil || r.Cures[analysis.EmergencyReparent] != 1 {
-			t.Errorf("%d nodes: %v, recoveries %v\n%s", nodes, r.Err, r.Cures, strings.Join(r.Log, "\n"))
+		if r := sim.Run(s); r.Err != nil || r.Recoveries[analysis.EmergencyReparent] != 1 {
+			t.Errorf("%d nodes: %v, recoveries %v\n%s", nodes, r.Err, r.Recoveries, strings.Join(r.Log, "\n"))
 		}
 	}
 }
 
-// TestShrink: what a failure does not need is taken away, and what is left still fails.
+// TestShrink checks that Shrink removes irrelevant faults and settings, and that the result still fails.
 func TestShrink(t *testing.T) {
 	s := load(t, "testdata/bugs/opens-at-start.txt")
 	s.Bug = "opens-at-start"
 	s.Network, s.Nodes = "rough", 2
-	s.Faults = append(s.Faults, sim.Fault{At: 9 * time.Second, What: "kill-agent", Who: []string{"a-3"}, For: time.Second})
+	s.Faults = append(s.Faults, sim.Fault{At: 9 * time.Second, Kind: "kill-agent", Targets: []string{"a-3"}, For: time.Second})
 	small := sim.Shrink(s)
 	if len(small.Faults) > 1 || small.Network != "calm" || small.Nodes != 1 {
 		t.Errorf("shrunk to\n%v", small)
 	}
 	if sim.Run(small).Err == nil {
-		t.Error("what is left does not fail")
+		t.Error("the minimized script does not fail")
 	}
 }

@@ -20,37 +20,37 @@ import (
 )
 
 const (
-	lockTTL   = 2 * time.Second
-	lockKey   = "locks/shards/" + keyspaceName + "/" + shardName
-	tryAgain  = 100 * time.Millisecond
-	lookFor   = 500 * time.Millisecond
-	giveUp    = 30 * time.Second
-	operation = "run"
+	lockTTL              = 2 * time.Second
+	lockKey              = "locks/shards/" + keyspaceName + "/" + shardName
+	retryDelay           = 100 * time.Millisecond
+	workflowPollInterval = 500 * time.Millisecond
+	workflowTimeout      = 30 * time.Second
+	operation            = "run"
 )
 
 var (
-	errLockLost = errors.New("the lock was lost")
-	errOver     = errors.New("the workflow is over")
+	errLockLost         = errors.New("the lock was lost")
+	errWorkflowFinished = errors.New("the workflow has finished")
 )
 
-// neverHeals marks an error that trying again cannot cure.
-type neverHeals struct{ error }
+// permanentError marks an error that a retry cannot resolve.
+type permanentError struct{ error }
 
 func specOf(w *workflowv1.Workflow) *orchv1.RecoverySpec {
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
-		panic(err) // only this program writes specs
+		panic(err) // only the simulator writes specs
 	}
 	return spec
 }
 
-// begin writes down a recovery that was decided.
-func (n *node) begin(p *engine.Proc, b *decision.Begin) {
-	n.w.judge.begun(n, b.Decided)
+// begin creates the workflow record for a recovery.
+func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
+	n.w.checker.checkRecoveryStart(n, b.Decided)
 	spec := &orchv1.RecoverySpec{
 		Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term, Cause: proto.String(string(b.Code)), Statements: b.Statements,
 	}
-	if b.Scope == analysis.OfTablet {
+	if b.Scope == analysis.TabletScope {
 		spec.Tablet = proto.String(b.Tablet)
 	}
 	packed, err := anypb.New(spec)
@@ -58,18 +58,18 @@ func (n *node) begin(p *engine.Proc, b *decision.Begin) {
 		panic(err)
 	}
 	var steps []workflow.Step
-	for _, s := range n.w.steps(b.Cure) {
+	for _, s := range n.w.steps(b.Action) {
 		steps = append(steps, s.Step)
 	}
 	n.w.recoveries++
 	rec, err := workflow.New(workflow.Plan{
-		ID: fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Cure), "_", "-"), n.w.recoveries), Kind: string(b.Cure), Title: string(b.Code), Spec: packed,
-		Claims: n.w.claims(), Operation: workflow.Operation{Name: operation, Steps: steps, By: n.Name, GiveUpAt: n.wall().Add(giveUp)},
+		ID: fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Action), "_", "-"), n.w.recoveries), Kind: string(b.Action), Title: string(b.Code), Spec: packed,
+		Claims: n.w.claims(), Operation: workflow.Operation{Name: operation, Steps: steps, By: n.Name, Deadline: n.wall().Add(workflowTimeout)},
 	}, n.wall())
 	if err != nil {
 		panic(err)
 	}
-	n.w.log("%s begins %s for %s of %s: %s", n.Name, rec.GetId(), b.Code, b.Tablet, b.Ruling.Why)
+	n.w.log("%s starts %s for %s of %s: %s", n.Name, rec.GetId(), b.Code, b.Tablet, b.Decision.Reason)
 	n.own[rec.GetId()] = true
 	_, err = n.w.topology(p).CreateWorkflow(ctx, rec)
 	if err != nil {
@@ -77,41 +77,41 @@ func (n *node) begin(p *engine.Proc, b *decision.Begin) {
 	}
 }
 
-// lockOf is what a node holds while it works on a workflow.
+// lockOf returns the key of the lock that a node holds while it runs a workflow.
 func (w *world) lockOf(id string) string {
-	if w.bug(bugLocksApart) {
+	if w.bug(bugPerRecoveryLock) {
 		return lockKey + "/" + id
 	}
 	return lockKey
 }
 
-// claims make sure that a shard has one recovery at a time.
+// claims returns the claims that limit a shard to one recovery at a time.
 func (w *world) claims() []string {
-	if w.bug(bugLocksApart) {
+	if w.bug(bugPerRecoveryLock) {
 		return nil
 	}
 	return []string{"recovery " + keyspaceName + "/" + shardName}
 }
 
-// run looks for workflows that nobody works on.
+// run polls for open workflows that need a driver.
 func (n *node) run(*engine.Proc) {
 	n.Spawn(func(p *engine.Proc) {
 		for {
 			if n.view != nil {
 				for _, e := range n.view.open {
-					if id := e.Record.GetId(); n.takes(e) {
+					if id := e.Record.GetId(); n.shouldRun(e) {
 						n.busy[id] = true
 						n.Spawn(func(p *engine.Proc) { n.drive(p, id); delete(n.busy, id) })
 					}
 				}
 			}
-			p.Wait(&n.work, lookFor)
+			p.Wait(&n.work, workflowPollInterval)
 			p.Sleep(time.Millisecond)
 		}
 	})
 }
 
-// driver works on one workflow while it holds the shard's lock.
+// driver runs one workflow while holding the shard lock.
 type driver struct {
 	n     *node
 	p     *engine.Proc
@@ -123,11 +123,11 @@ type driver struct {
 	spec  *orchv1.RecoverySpec
 	facts workflow.Facts
 	steps []step
-	// attempt is that of the present step.
+	// attempt is the attempt number of the current step.
 	attempt uint32
 }
 
-// drive takes the lock and works until there is nothing to do or the lock is lost.
+// drive acquires the lock and runs the workflow until it has no more work or the lock is lost.
 func (n *node) drive(p *engine.Proc, id string) {
 	t := n.w.topology(p)
 	lease, err := t.Grant(ctx, lockTTL)
@@ -147,7 +147,7 @@ func (n *node) drive(p *engine.Proc, id string) {
 	worker := n.Spawn(func(q *engine.Proc) {
 		d.p, d.topo = q, n.w.topology(q)
 		if err := d.work(id); err != nil {
-			n.w.log("%s leaves %s: %v", n.Name, id, err)
+			n.w.log("%s stops running %s: %v", n.Name, id, err)
 		}
 		done = true
 		ended.Fire()
@@ -158,16 +158,16 @@ func (n *node) drive(p *engine.Proc, id string) {
 		if done {
 			break
 		}
-		asked := n.wall()
+		renewedAt := n.wall()
 		switch _, err := t.KeepAlive(ctx, lease); {
 		case err == nil:
-			end = asked.Add(lockTTL - lockTTL/6)
+			end = renewedAt.Add(lockTTL - lockTTL/6)
 		case errors.Is(err, topo.ErrNotFound):
-			end = asked
+			end = renewedAt
 		}
 	}
 	worker.End()
-	_ = t.Revoke(ctx, lease) // it ends by itself
+	_ = t.Revoke(ctx, lease) // on failure the lease expires
 }
 
 func (d *driver) work(id string) error {
@@ -181,7 +181,7 @@ func (d *driver) work(id string) error {
 		return err
 	}
 	for {
-		switch next := workflow.Next(d.rec); next.What {
+		switch next := workflow.Next(d.rec); next.Type {
 		case workflow.ToBegin:
 			if !next.At.IsZero() {
 				d.p.Sleep(next.At.Sub(d.n.wall()) + time.Millisecond)
@@ -199,30 +199,30 @@ func (d *driver) work(id string) error {
 	}
 }
 
-// perform runs a step's code.
+// perform runs or rolls back one step.
 func (d *driver) perform(run workflow.Run) workflow.Outcome {
 	s := d.steps[run.Step]
 	d.n.w.acting = d.n.Name
-	d.n.w.moment(begins(s.Name))
+	d.n.w.trigger(stepStart(s.Name))
 	out := workflow.Outcome{Run: run}
 	d.facts, d.attempt = workflow.Facts{}, run.Attempt
-	code, word := s.do, "does"
-	if run.Back {
-		code, word = s.undo, "undoes"
+	fn, verb := s.do, "runs"
+	if run.Rollback {
+		fn, verb = s.undo, "rolls back"
 	}
 	var err error
-	if s.done != nil && !run.Back && run.Attempt > 1 && s.done(d) == fact.True {
-		code = nil
+	if s.done != nil && !run.Rollback && run.Attempt > 1 && s.done(d) == fact.True {
+		fn = nil
 	}
-	if code != nil {
-		err = code(d)
+	if fn != nil {
+		err = fn(d)
 	}
-	d.n.w.moment(ends(s.Name))
-	d.n.w.log("%s %s %s of %s: %v", d.n.Name, word, s.Name, d.rec.GetId(), err)
+	d.n.w.trigger(stepEnd(s.Name))
+	d.n.w.log("%s %s %s of %s: %v", d.n.Name, verb, s.Name, d.rec.GetId(), err)
 	if err != nil {
 		out.Err, out.Class = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
-		var never neverHeals
-		if errors.As(err, &never) {
+		var permanent permanentError
+		if errors.As(err, &permanent) {
 			out.Class = workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
 		}
 		if s.NoReturn != "" && s.done != nil {
@@ -233,19 +233,19 @@ func (d *driver) perform(run workflow.Run) workflow.Outcome {
 	return out
 }
 
-// known are the facts of the record with those that the present step has found.
-func (d *driver) known(name string) workflow.Facts {
+// factsFor returns the current step's facts if they include name, and otherwise the facts in the record.
+func (d *driver) factsFor(name string) workflow.Facts {
 	if _, found := d.facts[name]; found {
 		return d.facts
 	}
 	return d.rec.GetFacts()
 }
 
-func (d *driver) text(name string) (string, bool) { return d.known(name).Text(name) }
+func (d *driver) text(name string) (string, bool) { return d.factsFor(name).Text(name) }
 
-func (d *driver) number(name string) (int64, bool) { return d.known(name).Number(name) }
+func (d *driver) number(name string) (int64, bool) { return d.factsFor(name).Number(name) }
 
-// write applies an event and puts the record that follows, until it is known what came of that.
+// write applies an event and stores the resulting record, retrying until the outcome of the write is known.
 func (d *driver) write(ev workflow.Event) error {
 	for {
 		next, err := workflow.Apply(d.rec, ev, d.n.wall())
@@ -261,16 +261,16 @@ func (d *driver) write(ev workflow.Event) error {
 			d.rec, d.rev = next, rev
 			return nil
 		}
-		refused := errors.Is(err, topo.ErrConflict)
+		conflict := errors.Is(err, topo.ErrConflict)
 		for {
 			rec, rev, err := d.topo.Workflow(ctx, d.rec.GetId())
 			switch {
 			case errors.Is(err, topo.ErrNotFound):
-				return errOver
+				return errWorkflowFinished
 			case err != nil:
-				d.p.Sleep(tryAgain)
+				d.p.Sleep(retryDelay)
 				continue
-			case rev == d.rev && refused:
+			case rev == d.rev && conflict:
 				return errLockLost
 			case rev != d.rev && proto.Equal(rec, next):
 				d.rec, d.rev = rec, rev

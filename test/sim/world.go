@@ -1,14 +1,10 @@
-// Package sim runs whole clusters of model servers, agents, control nodes, gateways and an etcd through what a drawn script of
-// faults does to them, in simulated time, and judges each run by invariants that don't depend on how Pelorus decides.
+// Package sim is a deterministic failover simulator. It runs models of servers, agents, control nodes, gateways and etcd through a random script of faults in simulated time, and checks invariants that are independent of the decision logic.
 //
-// What decides is the real code: orch/decision with all below it, orch/recovery's choices, the account of a reign in agent/lease,
-// topo/reign, the machine of package workflow and the records of package topo. What performs is modelled, because it waits for
-// servers: the agent's way with its server, the steps of recoveries, the loop of a control node. The models follow what
-// experiments with real servers have shown; they are no proof that the code around the cores does the same, which the tests on
-// real servers are for.
+// Decisions are made by the production code: orch/decision and its dependencies, candidate selection in orch/recovery, the state machines in agent/lease and workflow, topo/leadership, and topo. Code that blocks on servers is modeled: the agent's server operations, the recovery steps and the control node's main loop. The models are based on experiments with real servers. They do not prove that the production code behaves the same way; the tests against real servers cover that.
 //
-// A run depends on its Script alone. Run repeats one, Shrink takes away the faults that a failure does not need, and the text
-// of a script is what people keep: go test ./test/sim -run TestScript -script FILE.
+// A run depends only on its Script. Run executes a script, and Shrink removes the faults that a failure does not need. To replay a saved script, use:
+//
+//	go test ./test/sim -run TestScript -script FILE
 package sim
 
 import (
@@ -37,10 +33,10 @@ const (
 	mysql, mariadb          = "mysql", "mariadb"
 )
 
-// ctx never ends: what is waited for in simulated time has limits of its own.
+// ctx is never canceled, because waits use timeouts in simulated time.
 var ctx = context.Background()
 
-// world is one simulated cluster of one shard.
+// world is a simulated cluster with one shard.
 type world struct {
 	*engine.World
 	spec       Script
@@ -49,14 +45,14 @@ type world struct {
 	tablets    []*tablet
 	nodes      []*node
 	gateways   []*gateway
-	ledger     *ledger
-	judge      *judge
+	history    *writeHistory
+	checker    *checker
 	recoveries int
 	lines      []string
-	// waiting are the faults whose moments have not come, heal is when all that have begun are over.
-	waiting []Fault
-	heal    time.Duration
-	// chosen is who was chosen last to reign, acting the control node that has performed a step last.
+	// waiting holds the faults whose triggers have not fired. faultsEnd is when all started faults will have ended.
+	waiting   []Fault
+	faultsEnd time.Duration
+	// chosen is the most recently selected candidate. acting is the control node that ran the last step.
 	chosen, acting string
 }
 
@@ -67,32 +63,32 @@ type tablet struct {
 	host   *engine.Host
 	server *server
 	agent  *agent
-	// hidden are fields that its agent, as one of an older release, does not report.
+	// hidden lists the fields that the agent omits to simulate an older release.
 	hidden []presence.Path
-	// brokenUntil is until when its server cannot be started.
+	// brokenUntil is the earliest time at which the server can be restarted.
 	brokenUntil time.Duration
 }
 
 func newWorld(spec Script) *world {
 	w := &world{World: engine.New(spec.Seed), spec: spec, hosts: map[string]*engine.Host{}}
 	w.Noise = spec.noise()
-	w.ledger, w.judge = &ledger{}, newJudge(w)
-	w.Check = w.judge.check
+	w.history, w.checker = &writeHistory{}, newChecker(w)
+	w.Check = w.checker.check
 	w.etcd = newEtcd(w)
 	for i := range spec.Tablets {
 		t := &tablet{alias: fmt.Sprintf("%c-%d", 'a'+i%2, i+1), id: uint32(i + 1)}
-		t.host, t.hidden = w.host(t.alias), spec.hiddenOf(t.alias)
+		t.host, t.hidden = w.host(t.alias), spec.hiddenFields(t.alias)
 		w.tablets = append(w.tablets, t)
 	}
 	for _, t := range w.tablets {
 		t.server = newServer(w, t)
 		t.server.applyEvery = time.Millisecond
 	}
-	w.records0()
+	w.writeInitialRecords()
 	for _, t := range w.tablets {
 		t.agent = newAgent(w, t)
 	}
-	w.reignFrom(w.tablets[0])
+	w.initPrimary(w.tablets[0])
 	for i := range spec.Nodes {
 		w.nodes = append(w.nodes, newNode(w, fmt.Sprintf("c%d", i+1)))
 	}
@@ -102,8 +98,8 @@ func newWorld(spec Script) *world {
 	return w
 }
 
-// records0 writes the records of a shard in its first term.
-func (w *world) records0() {
+// writeInitialRecords writes the records of a shard in its first term.
+func (w *world) writeInitialRecords() {
 	policy := map[string]topov1.Durability{"none": topov1.Durability_DURABILITY_NONE, "semi_sync": topov1.Durability_DURABILITY_SEMI_SYNC, "cross_cell": topov1.Durability_DURABILITY_CROSS_CELL}[w.spec.Durability]
 	put := func(key string, rec proto.Message) {
 		b, err := proto.Marshal(rec)
@@ -129,16 +125,16 @@ func (w *world) records0() {
 	}
 }
 
-// reignFrom puts the servers where they are after the first primary's promotion.
-func (w *world) reignFrom(first *tablet) {
+// initPrimary sets up the servers as they would be after the first primary's promotion.
+func (w *world) initPrimary(first *tablet) {
 	s := first.server
-	s.log = []*txn{{server: first.id, seq: 1, reign: 1}}
-	s.visible, s.readOnly, s.offline, s.sourceSide, s.seenReign = 1, false, false, w.spec.Durability != "none", 1
+	s.binlog = []*txn{{server: first.id, seq: 1, term: 1}}
+	s.visible, s.readOnly, s.offline, s.semiSyncSource, s.writableTerm = 1, false, false, w.spec.Durability != "none", 1
 	first.agent.disk.term = 1
-	for _, t := range w.all(first) {
+	for _, t := range w.tabletsExcept(first) {
 		t.agent.disk.term = 1
 		r := t.server
-		r.log, r.visible, r.source, r.offline, r.replicaSide = slices.Clone(s.log), 1, first, false, true
+		r.binlog, r.visible, r.source, r.offline, r.semiSyncReplica = slices.Clone(s.binlog), 1, first, false, true
 		r.startReceiver()
 		r.startApplier()
 	}
@@ -153,28 +149,28 @@ func (w *world) host(name string) *engine.Host {
 	return h
 }
 
-// newCore makes the account of an agent's lease.
-func (w *world) newCore(a *agent) core {
-	c := lease.New(reign.Lease)
-	if w.bug(bugSleepsThrough) {
-		return &sleeper{Core: c}
+// newLeaseMachine creates an agent's lease state machine.
+func (w *world) newLeaseMachine(a *agent) leaseMachine {
+	c := lease.New(reign.LeaseTTL)
+	if w.bug(bugClockIgnoresPause) {
+		return &pausingClock{Core: c}
 	}
 	return c
 }
 
-// step is the deciding core.
+// step runs the real decision logic.
 func (w *world) step(s decision.State, in decision.Input, now time.Time) (decision.State, decision.Actions) {
 	if w.bug(bugUnknownIsFalse) {
-		in.Evidence.Reports = filled(in.Evidence.Reports)
+		in.Evidence.Reports = withZeroDefaults(in.Evidence.Reports)
 	}
 	return decision.Step(s, in, now)
 }
 
-// emergency is the choice of the next primary.
+// emergency runs the real candidate selection for an emergency reparent.
 func (w *world) emergency(s recovery.Shard, ev recovery.Evidence) (recovery.Plan, error) {
-	plan, err := recovery.Emergency(s, ev, "", w.bug(bugFencesLate) || w.bug(bugPromotesLess))
-	if err == nil && w.bug(bugPromotesLess) {
-		plan.New = w.least(s, ev, plan)
+	plan, err := recovery.PlanEmergency(s, ev, "", w.bug(bugFencesLate) || w.bug(bugPromotesLeastAdvanced))
+	if err == nil && w.bug(bugPromotesLeastAdvanced) {
+		plan.New = w.leastAdvanced(s, ev, plan)
 	}
 	return plan, err
 }
@@ -190,20 +186,20 @@ func (w *world) tablet(alias string) *tablet {
 	return nil
 }
 
-// all are the tablets without one.
-func (w *world) all(but *tablet) []*tablet {
-	return slices.DeleteFunc(slices.Clone(w.tablets), func(t *tablet) bool { return t == but })
+// tabletsExcept returns all tablets other than the given one.
+func (w *world) tabletsExcept(excluded *tablet) []*tablet {
+	return slices.DeleteFunc(slices.Clone(w.tablets), func(t *tablet) bool { return t == excluded })
 }
 
 func (w *world) others(t *tablet) []string {
 	var out []string
-	for _, o := range w.all(t) {
+	for _, o := range w.tabletsExcept(t) {
 		out = append(out, o.alias)
 	}
 	return out
 }
 
-// records are the tablets' records by alias, as somebody sees them.
+// records returns the tablet records in a snapshot, keyed by alias.
 func (w *world) records(s *snapshot) map[string]*topov1.Tablet {
 	out := map[string]*topov1.Tablet{}
 	for _, t := range s.tablets {
@@ -226,14 +222,14 @@ func (w *world) version() string {
 	return "9.7.4"
 }
 
-func (w *world) family() gtid.Family {
+func (w *world) flavor() gtid.Flavor {
 	if w.spec.Flavor == mariadb {
 		return gtid.MariaDB
 	}
 	return gtid.MySQL
 }
 
-// log notes a line of the run, for people.
+// log appends a line to the run log.
 func (w *world) log(format string, args ...any) {
 	if w.spec.Verbose {
 		w.lines = append(w.lines, fmt.Sprintf("%9.3fs ", w.Now().Seconds())+fmt.Sprintf(format, args...))

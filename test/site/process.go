@@ -13,17 +13,17 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// Role is a process on a host.
+// Role selects a process on a host.
 type Role int
 
 const (
-	// Agent is the role that the host is for, which on a tablet's host is the agent.
+	// Agent is the host's Pelorus process. On a tablet's host, that is the agent.
 	Agent Role = iota
 	// Server is the database server.
 	Server
 )
 
-// Pid finds a process; 0 if it does not run.
+// Pid returns the PID of a process, or 0 if it is not running.
 func (c *Cluster) Pid(name string, role Role) int {
 	c.t.Helper()
 	list, err := c.Host(name).Processes()
@@ -40,20 +40,19 @@ func (c *Cluster) Pid(name string, role Role) int {
 	return 0
 }
 
-// isServer says whether a word of a command line is a server's program; it may have been started through a loader, so it is not
-// always the first one.
+// isServer reports whether a command line argument names a server binary. It may not be the first argument if the server was started through a loader.
 func isServer(arg string) bool {
 	base := filepath.Base(arg)
 	return base == "mysqld" || base == "mariadbd"
 }
 
-// Signal sends a signal to processes of a host, one right after the other; they must run.
+// Signal signals the given processes of a host in quick succession. All of them must be running.
 func (c *Cluster) Signal(name string, sig syscall.Signal, roles ...Role) {
 	c.t.Helper()
 	pids := make([]int, len(roles))
 	for i, role := range roles {
 		if pids[i] = c.Pid(name, role); pids[i] == 0 {
-			c.t.Fatalf("a process of %s that is to get the signal %q does not run", name, sig)
+			c.t.Fatalf("a process of %s is not running and cannot receive signal %q", name, sig)
 		}
 	}
 	for _, pid := range pids {
@@ -63,21 +62,20 @@ func (c *Cluster) Signal(name string, sig syscall.Signal, roles ...Role) {
 	}
 }
 
-// CopyFiles copies the files of a tablet's server into a directory that is made for it and removed again, while the server runs, as its
-// vendor's tool does.
+// CopyFiles takes a hot backup of a tablet's server with the vendor's tool. It creates dir for the backup and removes it afterward.
 func (c *Cluster) CopyFiles(alias, dir string) error {
 	defer os.RemoveAll(dir)
 	host := c.Host(alias)
-	if c.Family == servers.MySQL {
+	if c.Flavor == servers.MySQL {
 		_, err := c.Server(alias).Exec("CLONE LOCAL DATA DIRECTORY = '" + dir + "'")
 		return err
 	}
 	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--target-dir="+dir, "--datadir="+filepath.Join(c.TabletDir(alias), "server", "data"),
 		"--host="+host.Addr().String(), fmt.Sprintf("--port=%d", ServerPort), "--user="+c.creds.DBA.User, "--password="+c.creds.DBA.Password)
-	var said bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &said
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := host.Run(cmd); err != nil {
-		return fmt.Errorf("copy the files of %s: %w: %s", alias, err, said.Bytes()[max(0, said.Len()-2000):])
+		return fmt.Errorf("copy the files of %s: %w: %s", alias, err, output.Bytes()[max(0, output.Len()-2000):])
 	}
 	return nil
 }

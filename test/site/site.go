@@ -1,9 +1,6 @@
-// Package site gives tests a cluster that is spread over hosts of their own (test/lan): etcd, each control node, each gateway and each tablet
-// (an agent and its server) has a host, so that any of them can be cut off, stand still, lose its processes or its power, or run
-// out of disk.
+// Package site starts a test cluster on simulated hosts (see package lan). etcd, each control node, each gateway and each tablet (an agent and its server) get a separate host. Any of them can be partitioned, paused, killed, powered off or run out of disk space.
 //
-// It starts roles by their command lines and asks the command line and the servers, as an operator with many machines would. It decides
-// nothing about faults: what is broken, when, and what must hold then, is the tests' business.
+// The package uses only the command line and SQL, as an operator would. The tests choose the faults and the invariants to check.
 package site
 
 import (
@@ -27,10 +24,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// Keyspace is the only one.
+// Keyspace is the name of the cluster's only keyspace.
 const Keyspace = "commerce"
 
-// Ports are the same on every host; nobody else is there.
+// Every host uses the same ports, since each has its own address.
 const (
 	topoPort     = 15379
 	topoPeerPort = 15380
@@ -42,14 +39,14 @@ const (
 )
 
 const (
-	// startTime bounds a start on a busy machine, commandTime every other command, waitTime each wait for something that must happen at some time.
-	startTime   = 3 * time.Minute
-	commandTime = time.Minute
-	waitTime    = 3 * time.Minute
-	pollStep    = 50 * time.Millisecond
-	// bufferPool of each server: a dozen of them must fit on a small machine.
+	// startTimeout limits startup on a busy machine, commandTimeout every other command, and waitTimeout each wait for a condition.
+	startTimeout   = 3 * time.Minute
+	commandTimeout = time.Minute
+	waitTimeout    = 3 * time.Minute
+	pollInterval   = 50 * time.Millisecond
+	// bufferPool is each server's buffer pool size. A dozen servers must fit on a small machine.
 	bufferPool = 64 << 20
-	// logLines of each log are shown when a test has failed.
+	// logLines is the number of lines shown from each log file when a test fails.
 	logLines = 15
 )
 
@@ -63,33 +60,33 @@ const (
 // Topo is the name of etcd's host.
 const Topo = "topo"
 
-// Options say what cluster a test wants. The zero value is one shard with a primary and two replicas, on MariaDB.
+// Options configures a cluster. The zero value gives one MariaDB shard with a primary and two replicas.
 type Options struct {
-	// Family is servers.MySQL or servers.MariaDB (unless set).
-	Family string
-	// Shards are the key ranges, "-" (one) unless set.
+	// Flavor is servers.MySQL or servers.MariaDB (the default).
+	Flavor string
+	// Shards lists the key ranges. The default is the single shard "-".
 	Shards []string
-	// Replicas of each shard, 2 unless set.
+	// Replicas is the number of replicas per shard. The default is 2.
 	Replicas int
-	// Cells are those of each shard's tablets, in their order; all are in one unless set. Durability is the keyspace's, by default that of its size.
+	// Cells lists the cell of each tablet in a shard; by default all share one cell. Durability is the keyspace's policy; its default depends on the number of tablets.
 	Cells      []string
 	Durability string
-	// Controls and Gateways are how many there are, 1 unless set.
+	// Controls and Gateways are the numbers of control nodes and gateways. Both default to 1.
 	Controls, Gateways int
-	// Together puts all hosts into one network, see lan.Together: faster, and not to be broken.
-	Together bool
-	// DiskBytes gives each tablet a disk of its own of that size; 0 is the machine's.
+	// SharedNetwork puts all hosts in one network namespace (see lan.NewShared). That is faster but allows no network faults.
+	SharedNetwork bool
+	// DiskBytes, if nonzero, gives each tablet a separate disk of this size.
 	DiskBytes int64
-	// ServerOptions are further lines of each server's options file.
+	// ServerOptions are additional lines for each server's option file.
 	ServerOptions []string
 }
 
 // Cluster is a running cluster.
 type Cluster struct {
 	t testing.TB
-	// Lan is what the hosts are on.
+	// Lan is the network that connects the hosts.
 	Lan    *lan.Lan
-	Family string
+	Flavor string
 	Dir    string
 
 	options Options
@@ -99,11 +96,11 @@ type Cluster struct {
 	tablets map[string][]string // aliases by shard
 }
 
-// Start starts a cluster and waits until every shard answers through the first gateway. It ends with the test.
+// Start starts a cluster and waits until every shard responds through the gateways. The cluster stops when the test ends.
 func Start(t testing.TB, o Options) *Cluster {
 	t.Helper()
-	if o.Family == "" {
-		o.Family = servers.MariaDB
+	if o.Flavor == "" {
+		o.Flavor = servers.MariaDB
 	}
 	if len(o.Shards) == 0 {
 		o.Shards = []string{"-"}
@@ -115,10 +112,10 @@ func Start(t testing.TB, o Options) *Cluster {
 		o.Cells = slices.Repeat([]string{cell}, 1+o.Replicas)
 	}
 	o.Controls, o.Gateways = max(o.Controls, 1), max(o.Gateways, 1)
-	// The directory outlives the hosts: what is made first is removed last.
-	c := &Cluster{t: t, Family: o.Family, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t), hosts: map[string]*lan.Host{}, tablets: map[string][]string{}}
-	if c.Lan = lan.New(t); o.Together {
-		c.Lan = lan.Together(t)
+	// Create the directory first so that it outlives the hosts: cleanups run in reverse order.
+	c := &Cluster{t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t), hosts: map[string]*lan.Host{}, tablets: map[string][]string{}}
+	if c.Lan = lan.New(t); o.SharedNetwork {
+		c.Lan = lan.NewShared(t)
 	}
 	c.creds = credentials.Generate()
 	if err := c.creds.Save(c.credentialsFile()); err != nil {
@@ -129,48 +126,48 @@ func Start(t testing.TB, o Options) *Cluster {
 			c.showLogs()
 		}
 	})
-	c.raise()
+	c.startAll()
 	return c
 }
 
-// raise starts all roles and opens the shards.
-func (c *Cluster) raise() {
+// startAll starts all roles and initializes the shards.
+func (c *Cluster) startAll() {
 	c.t.Helper()
-	c.add(Topo)
+	c.addHost(Topo)
 	c.StartRole(Topo)
 	for i := range c.options.Controls {
-		c.add(fmt.Sprintf("control-%d", i+1))
+		c.addHost(fmt.Sprintf("control-%d", i+1))
 		c.StartRole(fmt.Sprintf("control-%d", i+1))
 	}
 	for i, shard := range c.options.Shards {
 		for k := range 1 + c.options.Replicas {
 			alias := fmt.Sprintf("%s-%d", c.options.Cells[k], firstUID+i*shardUIDs+k)
 			c.tablets[shard] = append(c.tablets[shard], alias)
-			c.add(alias)
+			c.addHost(alias)
 			if c.options.DiskBytes > 0 {
 				if err := os.MkdirAll(c.TabletDir(alias), 0o700); err != nil {
 					c.t.Fatal(err)
 				}
-				c.hosts[alias].Disk(c.TabletDir(alias), c.options.DiskBytes)
+				c.hosts[alias].MountDisk(c.TabletDir(alias), c.options.DiskBytes)
 			}
 			c.StartRole(alias)
 		}
 	}
-	c.wait(startTime, "control to answer", func() error { _, err := c.Try("keyspace", "list"); return err })
+	c.wait(startTimeout, "control to answer", func() error { _, err := c.Try("keyspace", "list"); return err })
 	c.Pelorus("keyspace", "create", Keyspace, "--shards="+strings.Join(c.options.Shards, ","))
 	if c.options.Durability != "" {
 		c.Pelorus("keyspace", "set", Keyspace, "--durability", c.options.Durability)
 	}
 	c.Pelorus("user", "set", "root")
-	c.open()
+	c.initShards()
 	for i := range c.options.Gateways {
-		c.add(Gateway(i))
+		c.addHost(Gateway(i))
 		c.StartRole(Gateway(i))
 	}
 	for i := range c.options.Gateways {
 		for _, shard := range c.options.Shards {
 			db := c.DB(i, Keyspace+":"+shard)
-			c.wait(startTime, "shard "+shard+" through "+Gateway(i), func() error {
+			c.wait(startTimeout, "shard "+shard+" through "+Gateway(i), func() error {
 				var id int64
 				return db.QueryRow("SELECT @@server_id").Scan(&id)
 			})
@@ -178,36 +175,36 @@ func (c *Cluster) raise() {
 	}
 }
 
-// open gives each shard its first primary as soon as its servers run.
-func (c *Cluster) open() {
+// initShards assigns each shard its first primary as soon as its servers are running.
+func (c *Cluster) initShards() {
 	c.t.Helper()
 	var g errgroup.Group
 	for _, shard := range c.options.Shards {
 		g.Go(func() error {
-			return until(startTime, func() error {
+			return poll(startTimeout, func() error {
 				_, err := c.Try("shard", "init", Keyspace+"/"+shard, "--primary", c.tablets[shard][0])
 				return err
 			})
 		})
 	}
 	if err := g.Wait(); err != nil {
-		c.t.Fatalf("open the shards: %v", err)
+		c.t.Fatalf("initialize the shards: %v", err)
 	}
 }
 
-func (c *Cluster) add(name string) { c.hosts[name] = c.Lan.Host(name) }
+func (c *Cluster) addHost(name string) { c.hosts[name] = c.Lan.Host(name) }
 
-// For is the same cluster for a subtest.
+// For returns a copy of c bound to a subtest.
 func (c *Cluster) For(t testing.TB) *Cluster {
 	sub := *c
 	sub.t = t
 	return &sub
 }
 
-// Gateway is the name of a gateway, from 0.
+// Gateway returns the name of the gateway with zero-based index i.
 func Gateway(i int) string { return fmt.Sprintf("gateway-%d", i+1) }
 
-// Host is the host of "topo", "control-1", "gateway-1", or of a tablet by its alias.
+// Host returns the host with the given name, such as "topo", "control-1", "gateway-1" or a tablet alias.
 func (c *Cluster) Host(name string) *lan.Host {
 	c.t.Helper()
 	h, ok := c.hosts[name]
@@ -217,26 +214,26 @@ func (c *Cluster) Host(name string) *lan.Host {
 	return h
 }
 
-// Shards are the names of all shards.
+// Shards returns the names of all shards.
 func (c *Cluster) Shards() []string { return c.options.Shards }
 
-// Tablets are the aliases of a shard's tablets.
+// Tablets returns the aliases of a shard's tablets.
 func (c *Cluster) Tablets(shard string) []string { return c.tablets[shard] }
 
-// Acknowledges says whether a replica's acknowledgement counts for a primary.
+// Acknowledges reports whether a replica's semi-sync ACK counts for the given primary.
 func (c *Cluster) Acknowledges(replica, primary string) bool {
-	there, _, _ := strings.Cut(primary, "-")
-	return c.options.Durability != "cross_cell" || !strings.HasPrefix(replica, there+"-")
+	primaryCell, _, _ := strings.Cut(primary, "-")
+	return c.options.Durability != "cross_cell" || !strings.HasPrefix(replica, primaryCell+"-")
 }
 
 func (c *Cluster) credentialsFile() string { return filepath.Join(c.Dir, "credentials.yaml") }
 
-// TabletDir is where a tablet's agent and server keep their files; one with a disk of its own has them below Host.Path of it.
+// TabletDir returns the directory of a tablet's agent and server. If the tablet has a separate disk, access it through Host.Path.
 func (c *Cluster) TabletDir(alias string) string { return filepath.Join(c.Dir, "tablets", alias) }
 
 func (c *Cluster) log(name string) string { return filepath.Join(c.Dir, name+".log") }
 
-// args are the arguments of the role that a host is for.
+// args returns the command line arguments for a host's role.
 func (c *Cluster) args(name string) []string {
 	ip := c.hosts[name].Addr().String()
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip, port) }
@@ -252,7 +249,7 @@ func (c *Cluster) args(name string) []string {
 	}
 	args := []string{"tablet", etcd, "--alias=" + name, "--keyspace=" + Keyspace, "--shard=" + c.shardOf(name), "--dir=" + c.TabletDir(name),
 		"--host=" + ip, "--bind=" + ip, fmt.Sprintf("--port=%d", AgentPort), "--server-bind=" + ip, fmt.Sprintf("--server-port=%d", ServerPort),
-		"--server-binary=" + servers.Binary(c.t, c.Family), fmt.Sprintf("--buffer-pool-bytes=%d", bufferPool), "--credentials=" + c.credentialsFile()}
+		"--server-binary=" + servers.Binary(c.t, c.Flavor), fmt.Sprintf("--buffer-pool-bytes=%d", bufferPool), "--credentials=" + c.credentialsFile()}
 	for _, line := range c.options.ServerOptions {
 		args = append(args, "--server-option="+line)
 	}
@@ -271,26 +268,26 @@ func (c *Cluster) shardOf(alias string) string {
 	return ""
 }
 
-// StartRole starts the role that a host is for; it must not run.
-func (c *Cluster) StartRole(name string) { c.StartProgram(name, c.bin) }
+// StartRole starts a host's role, which must not be running.
+func (c *Cluster) StartRole(name string) { c.StartBinary(name, c.bin) }
 
-// StartProgram is StartRole with another program, which takes the same arguments and more.
-func (c *Cluster) StartProgram(name, program string, more ...string) {
+// StartBinary is like StartRole with a different binary and additional arguments.
+func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 	c.t.Helper()
 	logFile, err := os.OpenFile(c.log(name), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	defer logFile.Close()
-	cmd := exec.Command(program, append(c.args(name), more...)...) // it ends with its host
+	cmd := exec.Command(binary, append(c.args(name), extraArgs...)...) // dies with its host
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	if err := c.Host(name).Start(cmd); err != nil {
 		c.t.Fatalf("start %s: %v", name, err)
 	}
-	go func() { _ = cmd.Wait() }() // how it ended is in its log; waiting keeps it from staying a zombie
+	go func() { _ = cmd.Wait() }() // reap the process; its log has the exit reason
 }
 
-// Pelorus runs a command against the first control node that answers; a failure ends the test.
+// Pelorus runs a command against the first control node. An error fails the test.
 func (c *Cluster) Pelorus(args ...string) string {
 	c.t.Helper()
 	out, err := c.Try(args...)
@@ -300,12 +297,12 @@ func (c *Cluster) Pelorus(args ...string) string {
 	return out
 }
 
-// Try is Pelorus for commands that may fail, at the first control node.
+// Try is like Pelorus but returns the error.
 func (c *Cluster) Try(args ...string) (string, error) { return c.TryAt(0, args...) }
 
-// TryAt is Try at a control node, from 0.
+// TryAt is like Try for the control node with the given zero-based index.
 func (c *Cluster) TryAt(control int, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), commandTime)
+	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
 	h := c.hosts[fmt.Sprintf("control-%d", control+1)]
 	cmd := exec.CommandContext(ctx, c.bin, args...)
@@ -322,17 +319,17 @@ func (c *Cluster) TryAt(control int, args ...string) (string, error) {
 	return out.String(), nil
 }
 
-// Reign is what the topology says of a shard.
-type Reign struct {
+// PrimaryTerm is a shard's term and primary as recorded in the topology.
+type PrimaryTerm struct {
 	Term    uint64
 	Primary string
 }
 
-// Reign reads who reigns over a shard.
-func (c *Cluster) Reign(shard string) (Reign, error) {
+// PrimaryTerm returns a shard's current term and primary.
+func (c *Cluster) PrimaryTerm(shard string) (PrimaryTerm, error) {
 	out, err := c.Try("shard", "show", Keyspace+"/"+shard, "--json")
 	if err != nil {
-		return Reign{}, err
+		return PrimaryTerm{}, err
 	}
 	var v struct {
 		Shard struct {
@@ -341,42 +338,42 @@ func (c *Cluster) Reign(shard string) (Reign, error) {
 		}
 	}
 	if err := json.Unmarshal([]byte(out), &v); err != nil {
-		return Reign{}, fmt.Errorf("read what shard show says: %w\n%s", err, out)
+		return PrimaryTerm{}, fmt.Errorf("parse the output of shard show: %w\n%s", err, out)
 	}
 	term, err := v.Shard.Term.Int64()
 	if err != nil {
-		return Reign{}, fmt.Errorf("read the shard's term: %w\n%s", err, out)
+		return PrimaryTerm{}, fmt.Errorf("read the shard's term: %w\n%s", err, out)
 	}
-	return Reign{Term: uint64(term), Primary: v.Shard.Primary}, nil
+	return PrimaryTerm{Term: uint64(term), Primary: v.Shard.Primary}, nil
 }
 
-// Primary is who reigns over a shard.
+// Primary returns the alias of a shard's primary.
 func (c *Cluster) Primary(shard string) string {
 	c.t.Helper()
-	r, err := c.Reign(shard)
+	r, err := c.PrimaryTerm(shard)
 	if err != nil || r.Primary == "" {
 		c.t.Fatalf("%s has no primary: %v", shard, err)
 	}
 	return r.Primary
 }
 
-// WaitFor waits until cond returns nil, at most three minutes.
+// WaitFor waits up to three minutes for cond to return nil.
 func (c *Cluster) WaitFor(what string, cond func() error) {
 	c.t.Helper()
-	c.wait(waitTime, what, cond)
+	c.wait(waitTimeout, what, cond)
 }
 
 func (c *Cluster) wait(limit time.Duration, what string, cond func() error) {
 	c.t.Helper()
-	if err := until(limit, cond); err != nil {
+	if err := poll(limit, cond); err != nil {
 		c.t.Fatalf("waiting for %s: %v", what, err)
 	}
 }
 
-// until asks again until cond returns nil; after limit it returns cond's error.
-func until(limit time.Duration, cond func() error) error {
+// poll calls cond until it returns nil. After limit it returns the last error.
+func poll(limit time.Duration, cond func() error) error {
 	deadline := time.Now().Add(limit)
-	tick := time.NewTicker(pollStep)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		err := cond()
@@ -387,7 +384,7 @@ func until(limit time.Duration, cond func() error) error {
 	}
 }
 
-// showLogs puts the ends of all logs into the output of a failed test.
+// showLogs writes the tail of each log file to the output of a failed test.
 func (c *Cluster) showLogs() {
 	logs, err := filepath.Glob(filepath.Join(c.Dir, "*.log"))
 	if err != nil {
@@ -399,6 +396,6 @@ func (c *Cluster) showLogs() {
 			continue
 		}
 		all := strings.Split(strings.TrimSpace(string(b)), "\n")
-		fmt.Fprintf(c.t.Output(), "the end of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-logLines):], "\n"))
+		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-logLines):], "\n"))
 	}
 }

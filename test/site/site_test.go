@@ -10,20 +10,20 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestCluster proves that a cluster over hosts works, and that each of its hosts can be got at.
+// TestCluster checks that a multi-host cluster works and that its hosts can be queried, signaled and partitioned.
 func TestCluster(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			c := Start(t, Options{Family: family, Replicas: 1})
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			c := Start(t, Options{Flavor: flavor, Replicas: 1})
 			db := c.DB(0, Keyspace)
 			for _, q := range []string{"CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)"} {
 				if _, err := db.Exec(q); err != nil {
 					t.Fatal(err)
 				}
 			}
-			r, err := c.Reign("-")
+			r, err := c.PrimaryTerm("-")
 			if err != nil || r.Term != 1 || r.Primary != "zone1-101" {
-				t.Fatalf("the reign is %+v: %v", r, err)
+				t.Fatalf("the primary term is %+v: %v", r, err)
 			}
 			replica := c.Server("zone1-102")
 			rows := func() error {
@@ -38,7 +38,7 @@ func TestCluster(t *testing.T) {
 
 			old := c.Pid("zone1-102", Server)
 			c.Signal("zone1-102", syscall.SIGKILL, Server)
-			c.WaitFor("another server on the replica's host", func() error {
+			c.WaitFor("the replica's server to restart", func() error {
 				if now := c.Pid("zone1-102", Server); now == 0 || now == old {
 					return errors.New("its agent has not started it")
 				}
@@ -46,11 +46,11 @@ func TestCluster(t *testing.T) {
 			})
 
 			control := c.Host("control-1")
-			c.Lan.Between([]*lan.Host{control}, c.Lan.Others(control), lan.Wire{Cut: true})
+			c.Lan.Between([]*lan.Host{control}, c.Lan.Others(control), lan.Link{Down: true})
 			if _, err := c.Try("tablet", "status", "zone1-101", "--timeout", "1s"); err == nil {
-				t.Error("control reaches an agent over a wire that is cut")
+				t.Error("control reached an agent across a partition")
 			}
-			c.Lan.Heal()
+			c.Lan.ResetLinks()
 			c.WaitFor("control to reach the agent", func() error { _, err := c.Try("tablet", "status", "zone1-101"); return err })
 		})
 	}

@@ -13,36 +13,34 @@ import (
 	"github.com/pelorusdb/pelorus/test/lan"
 )
 
-// serverTime is how long a server may take to greet, and to answer a simple question.
-const serverTime = 10 * time.Second
+// serverTimeout limits connecting to a server and running a simple query.
+const serverTimeout = 10 * time.Second
 
-// DB is a pool of connections through a gateway, from 0, as root, made on the gateway's own host: nothing is cut between the two. It is
-// closed when the test ends.
+// DB returns a pool of root connections to the gateway with the given zero-based index. They originate on the gateway's host, so partitions do not affect them. The pool is closed when the test ends.
 func (c *Cluster) DB(gateway int, database string) *sql.DB {
 	c.t.Helper()
-	return c.pool(c.Host(Gateway(gateway)), gatewayPort, credentials.Login{User: "root"}, database, commandTime)
+	return c.pool(c.Host(Gateway(gateway)), gatewayPort, credentials.Login{User: "root"}, database, commandTimeout)
 }
 
-// Server is a pool of connections to a tablet's server from its own host, as the agent has them, for questions that are answered in seconds.
+// Server returns a pool of DBA connections to a tablet's server from its own host. Queries must finish within serverTimeout.
 func (c *Cluster) Server(alias string) *sql.DB {
 	c.t.Helper()
-	return c.pool(c.Host(alias), ServerPort, c.creds.DBA, "", serverTime)
+	return c.pool(c.Host(alias), ServerPort, c.creds.DBA, "", serverTimeout)
 }
 
-// AsApplication is a pool of connections to a tablet's server from its own host, as gateways have them. An answer may take for ever: it is
-// the caller's context that ends it.
+// AsApplication returns a pool of connections to a tablet's server from its own host, with the account that gateways use. Only the caller's context limits a query.
 func (c *Cluster) AsApplication(alias string) *sql.DB {
 	c.t.Helper()
 	return c.pool(c.Host(alias), ServerPort, c.creds.App, Keyspace, 0)
 }
 
-func (c *Cluster) pool(host *lan.Host, port int, login credentials.Login, database string, answer time.Duration) *sql.DB {
+func (c *Cluster) pool(host *lan.Host, port int, login credentials.Login, database string, ioTimeout time.Duration) *sql.DB {
 	c.t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd, cfg.DBName = "tcp", fmt.Sprintf("%s:%d", host.Addr(), port), login.User, login.Password, database
 	cfg.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return host.Dial(ctx, addr) }
-	cfg.Timeout, cfg.ReadTimeout, cfg.WriteTimeout = serverTime, answer, answer
-	cfg.Logger = silent{}
+	cfg.Timeout, cfg.ReadTimeout, cfg.WriteTimeout = serverTimeout, ioTimeout, ioTimeout
+	cfg.Logger = nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
 		c.t.Fatal(err)
@@ -52,7 +50,7 @@ func (c *Cluster) pool(host *lan.Host, port int, login credentials.Login, databa
 	return db
 }
 
-// silent is a driver's logger that says nothing: broken connections are what the tests are about.
-type silent struct{}
+// nopLogger discards driver log messages, because tests break connections on purpose.
+type nopLogger struct{}
 
-func (silent) Print(...any) {}
+func (nopLogger) Print(...any) {}

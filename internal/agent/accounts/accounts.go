@@ -1,7 +1,6 @@
-// Package accounts has the ways into a server: it makes Pelorus' own accounts with what they need, takes away those of a fresh server that nobody needs, and
-// keeps applications out where a shard does not serve.
+// Package bootstrap provisions a server for Pelorus. It creates the Pelorus accounts and the sidecar database, installs the semi-sync plugin and secures the default root accounts. It also locks the application account on the primary of a non-serving shard.
 //
-// It leaves alone what people have made, and writes no account to the binary log.
+// It does not touch objects created by operators, and it never writes account statements to the binlog.
 package accounts
 
 import (
@@ -15,31 +14,30 @@ import (
 )
 
 const (
-	// rootsWithoutPassword are the hosts of the first administrators that anybody there may be. Those whom the operating system lets in have no
-	// password either.
+	// rootsWithoutPassword selects the hosts of root accounts that require no authentication. It excludes socket-authenticated accounts, which also have no password.
 	rootsWithoutPassword = "SELECT host FROM mysql.user WHERE user = 'root' AND authentication_string = '' AND plugin NOT IN ('unix_socket', 'auth_socket')"
-	// errNoTable is the servers' error for who has no right on a table.
-	errNoTable = 1142
-	// errNoLibrary is theirs for a plugin whose file can't be loaded.
-	errNoLibrary = 1126
+	// errTableAccessDenied is ER_TABLEACCESS_DENIED_ERROR.
+	errTableAccessDenied = 1142
+	// errCantOpenLibrary is ER_CANT_OPEN_LIBRARY: a plugin file cannot be loaded.
+	errCantOpenLibrary = 1126
 )
 
-// Detect asks the server what it is. open says that its first set-up is not finished: root needs no password. Then nothing else may be known.
-func (w *Ways) Detect(ctx context.Context) (fl *flavor.Flavor, open bool, err error) {
-	fl, err = detect(ctx, w.db)
+// Detect returns the server's flavor. fresh is true if the initial setup is unfinished, meaning that root has no password. In that case fl may be nil.
+func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool, err error) {
+	fl, err = detect(ctx, p.db)
 	switch {
-	case w.adopted:
+	case p.adopted:
 		return fl, false, err
 	case dba.Errno(err) == ErrAccessDenied:
 		return nil, true, nil
 	case err != nil:
 		return nil, false, err
 	}
-	r, err := w.db.Query(ctx, rootsWithoutPassword)
-	if dba.Errno(err) != errNoTable && (err != nil || len(r.Rows) == 0) { // the administrator gets its rights after its account
+	r, err := p.db.Query(ctx, rootsWithoutPassword)
+	if dba.Errno(err) != errTableAccessDenied && (err != nil || len(r.Rows) == 0) { // the DBA account may exist without its grants yet
 		return fl, false, err
 	}
-	root := dba.Open(w.db.As("root", ""))
+	root := dba.Open(p.db.As("root", ""))
 	defer root.Close()
 	_, err = detect(ctx, root)
 	return fl, err == nil, ctx.Err()
@@ -55,28 +53,26 @@ func detect(ctx context.Context, db *dba.DB) (*flavor.Flavor, error) {
 	return fl, err
 }
 
-// Begin sets up a fresh server by its first administrator, root without password on the local socket, and then takes that way in away. Until
-// it has done so, Detect says that it is to be called again.
-func (w *Ways) Begin(ctx context.Context, database string) (*flavor.Flavor, error) {
-	root := dba.Open(w.db.As("root", ""))
+// InitialSetup provisions a new server as the passwordless root user on the local socket, and then secures that account. Detect reports the server as fresh until this has completed.
+func (p *Provisioner) InitialSetup(ctx context.Context, database string) (*flavor.Flavor, error) {
+	root := dba.Open(p.db.As("root", ""))
 	defer root.Close()
 	fl, err := detect(ctx, root)
 	if err != nil {
-		return nil, fmt.Errorf("neither %s with the password of the credentials file nor a fresh server's root can log in: %w", w.creds.DBA.User, err)
+		return nil, fmt.Errorf("cannot log in as %s with the password from the credentials file, or as root without a password: %w", p.creds.DBA.User, err)
 	}
-	if err := w.SetUp(ctx, root, fl, database); err != nil {
+	if err := p.SetUp(ctx, root, fl, database); err != nil {
 		return nil, err
 	}
-	w.db.Forget() // connections keep the rights of their login
-	return fl, lockRoot(ctx, root, fl, w.creds.DBA.Password)
+	p.db.Reset() // connections keep the privileges they had at login
+	return fl, lockRoot(ctx, root, fl, p.creds.DBA.Password)
 }
 
-// lockRoot leaves root to who may be it anyway: the operating system's root on MariaDB, who has the password on MySQL. It goes last, since by it Detect
-// knows that all is done.
+// lockRoot restricts root to users who already have full access: the operating system's root user on MariaDB, and holders of the DBA password on MySQL. It must run last, because Detect treats it as the sign that setup is complete.
 func lockRoot(ctx context.Context, root *dba.DB, fl *flavor.Flavor, password string) error {
 	r, err := root.Query(ctx, rootsWithoutPassword+" AND host <> 'localhost'")
 	if err != nil {
-		return fmt.Errorf("look for accounts of a fresh server: %w", err)
+		return fmt.Errorf("list passwordless root accounts: %w", err)
 	}
 	statements := []string{fl.NoBinlog()}
 	for i := range r.Rows {
@@ -89,9 +85,9 @@ func lockRoot(ctx context.Context, root *dba.DB, fl *flavor.Flavor, password str
 		statements = append(statements, "ALTER USER 'root'@'localhost'"+auth)
 	}
 	return root.Session(ctx, func(c *dba.Conn) error {
-		return repl.Unlocked(ctx, c, fl, func() error {
+		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, statements...); err != nil {
-				return fmt.Errorf("lock the accounts of a fresh server: %w", err)
+				return fmt.Errorf("secure the root accounts: %w", err)
 			}
 			return nil
 		})

@@ -9,15 +9,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestBegin: an agent may end anywhere in the first set-up of a server. Until root has a password, the next one goes on with it.
-func TestBegin(t *testing.T) {
+// TestInitialSetupResumes verifies that an initial setup interrupted at any step is resumed until root is secured.
+func TestInitialSetupResumes(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, creds := t.Context(), credentials.Generate()
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: creds.DBA.User, Password: creds.DBA.Password})
 		defer db.Close()
 		root := dba.Open(db.As("root", ""))
 		defer root.Close()
-		w := NewWays(db, creds, false)
+		w := NewProvisioner(db, creds, false)
 		fl, err := detect(ctx, root)
 		if err != nil {
 			t.Fatal(err)
@@ -36,19 +36,19 @@ func TestBegin(t *testing.T) {
 		if err := w.SetUp(ctx, root, fl, "shop"); err != nil {
 			t.Fatal(err)
 		}
-		db.Forget()
+		db.Reset()
 		open("a server whose root is not locked", true)
-		if _, err := w.Begin(ctx, "shop"); err != nil {
+		if _, err := w.InitialSetup(ctx, "shop"); err != nil {
 			t.Fatal(err)
 		}
 		open("one that is set up", false)
 		if missing, err := w.Missing(ctx, fl, "shop"); err != nil || missing != "" {
 			t.Errorf("missing: %q, %v", missing, err)
 		}
-		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil { // as release 0.1.0 has made it
+		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil { // the grants of release 0.1.0
 			t.Fatal(err)
 		}
-		for _, want := range []string{"the account of streams lacks rights on shop", ""} {
+		for _, want := range []string{"the stream account lacks privileges on shop", ""} {
 			if _, missing, err := w.Prepare(ctx, "shop"); err != nil || missing != want {
 				t.Errorf("missing: %q (%v), want %q", missing, err, want)
 			}
@@ -59,8 +59,7 @@ func TestBegin(t *testing.T) {
 	})
 }
 
-// TestNoPasswordIsLogged: what is made on an adopted server that applications write to goes to its replicas, but for accounts: MariaDB would log
-// their passwords as they are.
+// TestNoPasswordIsLogged verifies that setup on a writable adopted server replicates the sidecar DDL but not the accounts, whose passwords MariaDB would log in plain text.
 func TestNoPasswordIsLogged(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, creds := t.Context(), credentials.Generate()
@@ -70,7 +69,7 @@ func TestNoPasswordIsLogged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := NewWays(db, creds, true).SetUp(ctx, db, fl, "shop"); err != nil {
+		if err := NewProvisioner(db, creds, true).SetUp(ctx, db, fl, "shop"); err != nil {
 			t.Fatal(err)
 		}
 		r, err := db.Query(ctx, "SHOW BINLOG EVENTS")

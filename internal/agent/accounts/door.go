@@ -11,78 +11,76 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// Door keeps the accounts of applications out of a server, or lets them in. The primary of a shard that does not serve is open to Pelorus' own streams alone, so
-// that no gateway that has slept through a change of the shards writes there. What it does stays on the server and out of the binary log: a replica
-// that takes over has a door of its own.
-type Door struct {
+// AccountLock locks and unlocks the application account on a server. The primary of a non-serving shard accepts only Pelorus streams, so that a gateway with stale routing cannot write to it. The lock is not written to the binlog, because a promoted replica manages its own.
+type AccountLock struct {
 	db   *dba.DB
 	user string
 
 	mu     sync.Mutex
 	known  bool
-	closed bool
+	locked bool
 }
 
-// NewDoor makes the door of a server for an application's account.
-func NewDoor(db *dba.DB, user string) *Door { return &Door{db: db, user: user} }
+// NewAccountLock returns an AccountLock for the given application user.
+func NewAccountLock(db *dba.DB, user string) *AccountLock { return &AccountLock{db: db, user: user} }
 
-// Forget is called when the server may be another one, or has other data.
-func (d *Door) Forget() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.known = false
+// Invalidate discards the cached lock state. Call it when the server or its data may have been replaced.
+func (l *AccountLock) Invalidate() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.known = false
 }
 
-// Closed says whether applications are kept out, and whether that is known.
-func (d *Door) Closed() (closed, known bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.closed, d.known
+// Locked reports whether the account is locked and whether that state is known.
+func (l *AccountLock) Locked() (locked, known bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.locked, l.known
 }
 
-// Set keeps applications out, or lets them in, and says whether that was otherwise before. Whoever is in when the door is closed is cut off.
-func (d *Door) Set(ctx context.Context, fl *flavor.Flavor, closed bool) (changed bool, err error) {
-	now, known := d.Closed()
-	if known && now == closed {
+// Set locks or unlocks the account and reports whether its state changed. Locking also kills the account's sessions.
+func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
+	current, known := l.Locked()
+	if known && current == locked {
 		return false, nil
 	}
-	account := flavor.Account{User: d.user}
-	r, err := d.db.Query(ctx, fl.AccountLocked(account))
+	account := flavor.Account{User: l.user}
+	r, err := l.db.Query(ctx, fl.AccountLocked(account))
 	if err != nil {
-		return false, fmt.Errorf("ask whether %s may log in: %w", d.user, err)
+		return false, fmt.Errorf("check whether account %s is locked: %w", l.user, err)
 	}
-	// Whoever has closed it before may not have come to cut off those who were in.
-	if changed = (r.Text(0, 0) == "1") != closed; changed || closed {
-		if err := d.turn(ctx, fl, account, closed); err != nil {
+	// An earlier attempt may have locked the account without killing its sessions.
+	if changed = (r.Text(0, 0) == "1") != locked; changed || locked {
+		if err := l.apply(ctx, fl, account, locked); err != nil {
 			return false, err
 		}
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.known, d.closed = true, closed
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.known, l.locked = true, locked
 	return changed, nil
 }
 
-func (d *Door) turn(ctx context.Context, fl *flavor.Flavor, account flavor.Account, closed bool) error {
-	return d.db.Session(ctx, func(c *dba.Conn) error {
-		err := repl.Unlocked(ctx, c, fl, func() error { return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, closed)) })
+func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, account flavor.Account, locked bool) error {
+	return l.db.Session(ctx, func(c *dba.Conn) error {
+		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error { return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, locked)) })
 		if err != nil {
-			return fmt.Errorf("keep %s out (%v): %w", d.user, closed, err)
+			return fmt.Errorf("update account %s (locked=%v): %w", l.user, locked, err)
 		}
-		if !closed {
+		if !locked {
 			return nil
 		}
-		in, err := c.Query(ctx, fl.SessionsQuery([]string{d.user}), mostSessions)
+		sessions, err := c.Query(ctx, fl.SessionsQuery([]string{l.user}), maxSessions)
 		if err != nil {
-			return fmt.Errorf("look for sessions of %s: %w", d.user, err)
+			return fmt.Errorf("list sessions of %s: %w", l.user, err)
 		}
-		for i := range in.Rows {
-			id, err := strconv.ParseUint(in.Text(i, 0), 10, 64)
+		for i := range sessions.Rows {
+			id, err := strconv.ParseUint(sessions.Text(i, 0), 10, 64)
 			if err != nil {
-				return fmt.Errorf("the id of a session: %w", err)
+				return fmt.Errorf("parse session ID: %w", err)
 			}
 			if err := c.Exec(ctx, fl.Kill(id)); err != nil && dba.Errno(err) != errNoSuchThread {
-				return fmt.Errorf("end a session of %s: %w", d.user, err)
+				return fmt.Errorf("kill a session of %s: %w", l.user, err)
 			}
 		}
 		return nil
@@ -90,8 +88,8 @@ func (d *Door) turn(ctx context.Context, fl *flavor.Flavor, account flavor.Accou
 }
 
 const (
-	// mostSessions bounds a list of sessions.
-	mostSessions = 100_000
-	// errNoSuchThread is the servers' answer to a KILL that came too late.
+	// maxSessions bounds a list of sessions.
+	maxSessions = 100_000
+	// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
 	errNoSuchThread = 1094
 )

@@ -19,45 +19,44 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// versionTime bounds asking a server for its version.
-const versionTime = 5 * time.Second
+// versionTimeout bounds asking a server for its version.
+const versionTimeout = 5 * time.Second
 
-// ErrAccessDenied is the servers' error for a wrong account or password.
+// ErrAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
 const ErrAccessDenied = 1045
 
-// Ways are what Pelorus needs to be on a server before it works there: its accounts with their rights, its own database, and semi-sync.
-type Ways struct {
+// Provisioner installs the prerequisites of Pelorus on a server: accounts and grants, the sidecar database and the semi-sync plugin.
+type Provisioner struct {
 	db    *dba.DB
 	creds credentials.Credentials
-	// adopted says that the server is somebody's who may have replicas of it that nobody here knows.
+	// adopted is true for an externally managed server, which may have replicas unknown to Pelorus.
 	adopted bool
 }
 
-// NewWays returns those of a server, which was made by Pelorus or adopted.
-func NewWays(db *dba.DB, creds credentials.Credentials, adopted bool) *Ways {
-	return &Ways{db: db, creds: creds, adopted: adopted}
+// NewProvisioner returns a Provisioner for a managed or adopted server.
+func NewProvisioner(db *dba.DB, creds credentials.Credentials, adopted bool) *Provisioner {
+	return &Provisioner{db: db, creds: creds, adopted: adopted}
 }
 
-// logged says whether the sidecar that is made on the server goes into its binary log: where applications write to an adopted one, its replicas would stop at the first
-// change of a table that they lack.
-func (w *Ways) logged(ctx context.Context) (bool, error) {
-	if !w.adopted {
+// shouldBinlogSidecar reports whether the sidecar DDL must be written to the binlog. This is the case on a writable adopted server, whose replicas would otherwise stop at the first change to a sidecar table.
+func (p *Provisioner) shouldBinlogSidecar(ctx context.Context) (bool, error) {
+	if !p.adopted {
 		return false, nil
 	}
-	r, err := w.db.Query(ctx, "SELECT @@GLOBAL.read_only")
+	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.read_only")
 	return err == nil && writable(r.Text(0, 0)), err
 }
 
-// writable reads the variable read_only, which has had words for values since MariaDB 12.
+// writable reports whether a value of read_only allows writes. The variable is an enumeration since MariaDB 12.
 func writable(value string) bool { return value == "0" || value == "OFF" }
 
-// Version adds to a tablet's record what its server says of itself.
-func (w *Ways) Version(ctx context.Context, rec *topov1.Tablet) error {
-	ctx, cancel := context.WithTimeout(ctx, versionTime)
+// FillVersion queries the server's flavor and version and stores them in rec.
+func (p *Provisioner) FillVersion(ctx context.Context, rec *topov1.Tablet) error {
+	ctx, cancel := context.WithTimeout(ctx, versionTimeout)
 	defer cancel()
-	res, err := w.db.Query(ctx, "SELECT VERSION()")
+	res, err := p.db.Query(ctx, "SELECT VERSION()")
 	if err != nil {
-		return fmt.Errorf("ask the server for its version: %w", err)
+		return fmt.Errorf("query the server version: %w", err)
 	}
 	fl, _, err := flavor.Detect(res.Text(0, 0))
 	if err != nil {
@@ -67,72 +66,71 @@ func (w *Ways) Version(ctx context.Context, rec *topov1.Tablet) error {
 	return nil
 }
 
-func (w *Ways) accounts() []flavor.Account {
+func (p *Provisioner) accounts() []flavor.Account {
 	account := func(l credentials.Login, role flavor.Role) flavor.Account {
 		return flavor.Account{User: l.User, Password: l.Password, Role: role}
 	}
 	return []flavor.Account{
-		account(w.creds.DBA, flavor.RoleDBA), account(w.creds.App, flavor.RoleApp),
-		account(w.creds.Repl, flavor.RoleRepl), account(w.creds.Stream, flavor.RoleStream),
+		account(p.creds.DBA, flavor.RoleDBA), account(p.creds.App, flavor.RoleApp),
+		account(p.creds.Repl, flavor.RoleRepl), account(p.creds.Stream, flavor.RoleStream),
 	}
 }
 
-// Prepare learns what the server is and brings accounts, sidecar and plugins up to date, outside the binary log. A server that has all is only read; missing says
-// what was not as it should be, also if that could not be mended.
-func (w *Ways) Prepare(ctx context.Context, database string) (fl *flavor.Flavor, missing string, err error) {
-	fl, open, err := w.Detect(ctx)
+// Prepare detects the server's flavor and updates its accounts, sidecar database and plugins. It does not write to a server that is up to date. missing describes the problem that was found, even if the repair failed.
+func (p *Provisioner) Prepare(ctx context.Context, database string) (fl *flavor.Flavor, missing string, err error) {
+	fl, open, err := p.Detect(ctx)
 	if err != nil {
 		return nil, "", err
 	}
 	if open {
-		fl, err = w.Begin(ctx, database)
-		return fl, "the server was fresh, or its first set-up had been broken off", err
+		fl, err = p.InitialSetup(ctx, database)
+		return fl, "the server is new, or its initial setup was interrupted", err
 	}
-	if missing, err = w.Missing(ctx, fl, database); err == nil && missing != "" {
-		err = w.SetUp(ctx, w.db, fl, database)
+	if missing, err = p.Missing(ctx, fl, database); err == nil && missing != "" {
+		err = p.SetUp(ctx, p.db, fl, database)
 	}
 	return fl, missing, err
 }
 
-// Missing says what of accounts, sidecar and plugins is not as it should be; "" when nothing is missing.
-func (w *Ways) Missing(ctx context.Context, fl *flavor.Flavor, database string) (string, error) {
-	have, err := sidecar.Read(ctx, w.db)
+// Missing describes the first problem found with the accounts, the sidecar database or the plugins. It returns "" if there is none.
+func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database string) (string, error) {
+	have, err := sidecar.ReadSidecar(ctx, p.db)
 	if err != nil {
 		return "", err
 	}
-	if plan := sidecar.Plan(sidecar.Tables(), have, sidecar.Version); len(plan) > 0 {
+	if plan := sidecar.PlanSidecar(sidecar.SidecarTables(), have, sidecar.SidecarVersion); len(plan) > 0 {
 		return "the sidecar database is older than this release", nil
 	}
 	names := make([]string, 0, 4)
-	for _, acc := range w.accounts() {
+	for _, acc := range p.accounts() {
 		names = append(names, value.String(acc.User))
 	}
-	r, err := w.db.Query(ctx, "SELECT COUNT(*) FROM mysql.user WHERE host = '%' AND user IN ("+strings.Join(names, ", ")+")")
+	r, err := p.db.Query(ctx, "SELECT COUNT(*) FROM mysql.user WHERE host = '%' AND user IN ("+strings.Join(names, ", ")+")")
 	if err != nil {
-		return "", fmt.Errorf("look for accounts: %w", err)
+		return "", fmt.Errorf("check accounts: %w", err)
 	}
 	if r.Text(0, 0) != fmt.Sprint(len(names)) {
 		return "accounts are missing", nil
 	}
 	pattern := strings.NewReplacer("_", `\_`, "%", `\%`).Replace(database)
-	r, err = w.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
+	r, err = p.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
 	if err != nil {
-		return "", fmt.Errorf("look for grants: %w", err)
+		return "", fmt.Errorf("check grants: %w", err)
 	}
-	switch rights := r.Pairs(); {
-	case rights[w.creds.App.User] == "":
-		return "the application's account has no rights on " + database, nil
-	case rights[w.creds.Stream.User] != "Y":
-		return "the account of streams lacks rights on " + database, nil
+	switch privileges := r.Pairs(); {
+	case privileges[p.creds.App.User] == "":
+		return "the application account has no privileges on " + database, nil
+	case privileges[p.creds.Stream.User] != "Y":
+		return "the stream account lacks privileges on " + database, nil
 	}
-	for _, acc := range w.accounts() {
-		if !w.canLogIn(ctx, acc) {
+	for _, acc := range p.accounts() {
+		if !p.canLogIn(ctx, acc) {
 			return "the password of " + acc.User + " was changed", nil
 		}
 	}
-	r, err = w.db.Query(ctx, fl.SemiSyncVariablesQuery())
+	r, err = p.db.Query(ctx, fl.SemiSyncVariablesQuery())
 	if err != nil {
-		return "", fmt.Errorf("look for semi-sync: %w", err)
+		return "", fmt.Errorf("check the semi-sync plugin: %w", err)
 	}
 	if fl.DetectSemiSync(r.Pairs()) == nil {
 		return "semi-sync is not installed", nil
@@ -140,74 +138,73 @@ func (w *Ways) Missing(ctx context.Context, fl *flavor.Flavor, database string) 
 	return "", nil
 }
 
-// canLogIn is false only if the server says that the password is wrong.
-func (w *Ways) canLogIn(ctx context.Context, acc flavor.Account) bool {
-	db := dba.Open(w.db.As(acc.User, acc.Password))
+// canLogIn returns false only if the server rejects the account's password.
+func (p *Provisioner) canLogIn(ctx context.Context, acc flavor.Account) bool {
+	db := dba.Open(p.db.As(acc.User, acc.Password))
 	defer db.Close()
 	_, err := db.Query(ctx, "SELECT 1")
 	return dba.Errno(err) != ErrAccessDenied
 }
 
-// MayFollow refuses an adopted server that takes writes and has never reigned: as a replica it would be closed to its own applications.
-func (w *Ways) MayFollow(ctx context.Context) error {
-	if !w.adopted {
+// CheckCanReplicate returns an error for an adopted server that is writable and has never been the shard's primary. Making it a replica would block writes from its existing applications.
+func (p *Provisioner) CheckCanReplicate(ctx context.Context) error {
+	if !p.adopted {
 		return nil
 	}
-	r, err := w.db.Query(ctx, "SELECT @@GLOBAL.read_only, (SELECT COUNT(*) FROM "+sidecar.Database+".reign)")
+	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.read_only, (SELECT COUNT(*) FROM "+sidecar.SidecarDatabase+".reign)")
 	if err == nil && writable(r.Text(0, 0)) && r.Text(0, 1) == "0" {
-		err = errors.New("the adopted server takes writes of its own applications, and the shard has another primary: give it a keyspace of its own, or make it read-only")
+		err = errors.New("the adopted server is writable but the shard already has another primary; adopt it into its own keyspace, or make it read-only")
 	}
 	return err
 }
 
-// Restore puts back what somebody has changed while the server runs and what nothing works without: the tables of the sidecar, which are made empty, and the server's number,
-// unless want is 0. It returns what was wrong, in words.
-func (w *Ways) Restore(ctx context.Context, fl *flavor.Flavor, database string, want uint32) (wrong []string, err error) {
-	r, err := w.db.Query(ctx, "SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+sidecar.Database+"')")
+// Restore repairs essential state that was changed while the server was running. It recreates dropped sidecar tables empty, and resets server_id to want unless want is 0. It returns a description of each problem.
+func (p *Provisioner) Restore(ctx context.Context, fl *flavor.Flavor, database string, want uint32) (problems []string, err error) {
+	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+sidecar.SidecarDatabase+"')")
 	if err != nil {
-		return nil, fmt.Errorf("look for the server's number and the sidecar: %w", err)
+		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}
-	if tables, err := strconv.Atoi(r.Text(0, 1)); err != nil || tables < len(sidecar.Tables()) {
-		if err := w.SetUp(ctx, w.db, fl, database); err != nil {
-			return nil, fmt.Errorf("tables of %s were dropped, and cannot be made again: %w", sidecar.Database, err)
+	if tables, err := strconv.Atoi(r.Text(0, 1)); err != nil || tables < len(sidecar.SidecarTables()) {
+		if err := p.SetUp(ctx, p.db, fl, database); err != nil {
+			return nil, fmt.Errorf("recreate the dropped tables of %s: %w", sidecar.SidecarDatabase, err)
 		}
-		wrong = append(wrong, "tables of "+sidecar.Database+" were dropped; what they said of unfinished transactions across shards is lost")
+		problems = append(problems, "tables of "+sidecar.SidecarDatabase+" were dropped; their records of unresolved cross-shard transactions are lost")
 	}
 	if id := fmt.Sprint(want); want != 0 && r.Text(0, 0) != id {
-		wrong = append(wrong, "the server's number was "+r.Text(0, 0)+" and not "+id)
-		if err := w.db.Exec(ctx, "SET GLOBAL server_id = "+id); err != nil {
-			return wrong, fmt.Errorf("give the server its number back: %w", err)
+		problems = append(problems, "server_id was "+r.Text(0, 0)+" instead of "+id)
+		if err := p.db.Exec(ctx, "SET GLOBAL server_id = "+id); err != nil {
+			return problems, fmt.Errorf("restore server_id: %w", err)
 		}
 	}
-	return wrong, nil
+	return problems, nil
 }
 
-// SetUp creates and grants whatever is not there yet; doing it again changes nothing.
-func (w *Ways) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, database string) error {
-	logged, err := w.logged(ctx)
+// SetUp creates any missing accounts, grants, sidecar tables and plugins. It is idempotent.
+func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, database string) error {
+	logged, err := p.shouldBinlogSidecar(ctx)
 	if err != nil {
 		return err
 	}
-	have, err := sidecar.Read(ctx, db)
+	have, err := sidecar.ReadSidecar(ctx, db)
 	if err != nil {
 		return err
 	}
 	vars, err := db.Query(ctx, fl.SemiSyncVariablesQuery())
 	if err != nil {
-		return fmt.Errorf("look for semi-sync: %w", err)
+		return fmt.Errorf("check the semi-sync plugin: %w", err)
 	}
 	return db.Session(ctx, func(c *dba.Conn) error {
-		return repl.Unlocked(ctx, c, fl, func() error {
+		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			var statements []string
 			if !logged {
 				statements = append(statements, fl.NoBinlog())
 			}
-			statements = append(statements, sidecar.Plan(sidecar.Tables(), have, sidecar.Version)...)
-			// Accounts are each server's own, and MariaDB would log their passwords as they are.
+			statements = append(statements, sidecar.PlanSidecar(sidecar.SidecarTables(), have, sidecar.SidecarVersion)...)
+			// Accounts are local to each server, and MariaDB would write their passwords to the binlog in plain text.
 			statements = append(statements, fl.NoBinlog())
-			for _, acc := range w.accounts() {
-				if w.adopted && acc.Role == flavor.RoleDBA {
-					continue // its owner has made it, and it may do everything
+			for _, acc := range p.accounts() {
+				if p.adopted && acc.Role == flavor.RoleDBA {
+					continue // created by the operator with all privileges
 				}
 				statements = append(statements, fl.CreateAccount(acc)...)
 				statements = append(statements, fl.Grants(acc, database)...)
@@ -220,8 +217,8 @@ func (w *Ways) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, databas
 			}
 			for _, s := range fl.InstallSemiSync(vars.Pairs()) {
 				switch err := c.Exec(ctx, s.SQL); {
-				case w.adopted && dba.Errno(err) == errNoLibrary:
-					return nil // its rows can be moved without; its status says so, and it is refused any part that needs it
+				case p.adopted && dba.Errno(err) == errCantOpenLibrary:
+					return nil // not needed to move data; the status reports it, and roles that need it are refused
 				case err != nil && dba.Errno(err) != s.DoneErrno:
 					return fmt.Errorf("install semi-sync: %w", err)
 				}

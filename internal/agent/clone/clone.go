@@ -1,10 +1,6 @@
-// Package clone replaces a server's data by a copy of another's: MySQL servers copy by themselves (the clone plugin), of MariaDB the
-// donor's agent sends what mariadb-backup makes. The copy grows beside the server's own data, which stay in use until it is
-// complete, and are kept aside until the server replicates on the copy.
+// Package clone replaces a server's data with a physical copy of a donor's. MySQL uses the clone plugin. For MariaDB, the donor's agent streams the output of mariadb-backup. The clone is written next to the data directory, which stays in use until the clone is complete. The old data is retained until the server replicates on the clone.
 //
-// It may be broken off anywhere: what is not complete is removed, and what has begun to take the place of the old data is
-// finished by the next agent. A server never starts on half a copy. It does not choose the donor, and does not judge
-// whether the old data may go: it asks, once the server has ended, and can take no more.
+// The process can be interrupted at any point. A restarted agent removes an incomplete clone and finishes a directory swap, so a server never starts on a partial clone. The caller chooses the donor. It also decides, through Config.Release after the server has stopped, whether the old data may be discarded.
 package clone
 
 import (
@@ -30,53 +26,53 @@ import (
 	"github.com/pelorusdb/pelorus/internal/durable"
 )
 
-// Errors by which callers decide.
+// Errors that callers can test with errors.Is.
 var (
-	// ErrBusy says that another copy is being put in place.
-	ErrBusy = errors.New("another copy is being put in place")
-	// ErrNoSpace says that the disk has no room for the copy beside the old data.
-	ErrNoSpace = errors.New("there is no room for the copy")
-	// ErrNotReady says that there is no such copy, or that it is not ready.
-	ErrNotReady = errors.New("there is no such copy that is ready")
-	// ErrKept says that the server's own data must stay.
-	ErrKept = errors.New("the server keeps its own data")
+	// ErrBusy means that another clone is being installed or sent.
+	ErrBusy = errors.New("another clone is in progress")
+	// ErrNoSpace means that the disk cannot hold both the clone and the old data.
+	ErrNoSpace = errors.New("not enough disk space for the clone")
+	// ErrNotReady means that the clone does not exist or is not ready to install.
+	ErrNotReady = errors.New("the clone does not exist or is not ready")
+	// ErrMustKeepData means that the server's existing data must not be replaced.
+	ErrMustKeepData = errors.New("the server's existing data must be kept")
 )
 
 const (
-	// MaxID bounds the name of a copy, in bytes.
+	// MaxID is the maximum length of a clone ID in bytes.
 	MaxID = 128
-	// spareBytes is what must stay free beside a copy, which is taken to be a tenth larger than the donor says: its redo logs.
-	spareBytes = 256 << 20
-	// maxStarts is how often a server may fail to start on a copy before that is taken back.
+	// minFreeBytes is the space that must remain free after a clone. The clone's size is estimated as the donor's reported size plus 10% for redo logs.
+	minFreeBytes = 256 << 20
+	// maxStarts is the number of failed server starts after which a clone is rolled back.
 	maxStarts = 3
-	// measureEvery is how often the growing copy is measured.
-	measureEvery = time.Second
-	// stopTime bounds an orderly end of the server before it is killed.
-	stopTime = 30 * time.Second
+	// measureInterval is how often the size of an incoming clone is measured.
+	measureInterval = time.Second
+	// stopTimeout bounds a clean shutdown before the server is killed.
+	stopTimeout = 30 * time.Second
 )
 
-// phase is how far a copy is; unlike the phases that are reported it tells apart what a restarted agent must do.
+// phase is the progress of a clone. It is finer than the phases in the API, because it determines how a restarted agent resumes.
 type phase string
 
 const (
-	receiving    phase = "receiving"
-	ready        phase = "ready"
-	swapping     phase = "swapping"      // the directories are being renamed
-	adopting     phase = "adopting"      // the copy is the server's data, and the server does not know its position yet
-	joining      phase = "joining"       // it knows, and has not been seen to replicate
-	reverting    phase = "reverting"     // the old data are put back, if there were any
-	done         phase = "done"          //
-	failed       phase = "failed"        //
-	recordIn           = "clone.json"    // the file with the record
-	besideOld          = ".old"          // what the old data are called meanwhile
-	besideNew          = "copy-"         // prefix of the copy's directory
-	replaced           = "copy-replaced" // what the old data are called when nobody wants them back
-	maxRecord          = 1 << 20         // of the file, in bytes
-	positionMost       = maxRecord / 2   // of a position in it
+	receiving        phase = "receiving"
+	ready            phase = "ready"
+	swapping         phase = "swapping"         // the directories are being renamed
+	adopting         phase = "adopting"         // the clone is in place, but its GTID position is not set yet
+	joining          phase = "joining"          // the position is set; waiting for replication
+	reverting        phase = "reverting"        // the old data, if any, is being restored
+	done             phase = "done"             //
+	failed           phase = "failed"           //
+	recordFile             = "clone.json"       // name of the record file
+	oldDataSuffix          = ".old"             // suffix of the retained old data directory
+	cloneDirPrefix         = "copy-"            // prefix of the clone's directory
+	discardedDir           = "copy-replaced"    // name of the old data directory while it is being deleted
+	maxRecordBytes         = 1 << 20            // size limit of the record file
+	maxPositionBytes       = maxRecordBytes / 2 // size limit of a position in the record
 )
 
-// reported is what others get to see of a phase.
-func (p phase) reported() tabletv1.ClonePhase {
+// toProto returns the phase as reported in the API.
+func (p phase) toProto() tabletv1.ClonePhase {
 	switch p {
 	case receiving:
 		return tabletv1.ClonePhase_CLONE_PHASE_RECEIVING
@@ -92,7 +88,7 @@ func (p phase) reported() tabletv1.ClonePhase {
 	return tabletv1.ClonePhase_CLONE_PHASE_FAILED
 }
 
-// record is what must not be forgotten of a copy.
+// record is the persistent state of a clone.
 type record struct {
 	ID        string    `json:"id"`
 	Donor     string    `json:"donor"`
@@ -100,72 +96,70 @@ type record struct {
 	Dir       string    `json:"dir"`
 	StartedAt time.Time `json:"started_at"`
 	Total     uint64    `json:"total_bytes"`
-	// Position is where MariaDB's copy is, State the last transaction of each server in the history before it.
+	// Position is the GTID position of a MariaDB clone. State is its gtid_binlog_state: the last GTID of each server up to that position.
 	Position string `json:"position,omitempty"`
 	State    string `json:"state,omitempty"`
 	Error    string `json:"error,omitempty"`
-	// Discard says that the old data may go, whatever is in them.
+	// Discard allows the old data to be replaced without calling Config.Release.
 	Discard bool `json:"discard,omitempty"`
-	// Starts is how often the server has failed to start on the copy.
+	// Starts counts the failed attempts to start the server on the clone.
 	Starts int `json:"starts,omitempty"`
-	// Alone says, of a copy that is being taken back, that there were no data before it.
-	Alone bool `json:"alone,omitempty"`
+	// NoOldData is set during a rollback if the server had no data before the clone.
+	NoOldData bool `json:"alone,omitempty"`
 }
 
-// Config is what a Cloner works with.
+// Config configures a Cloner.
 type Config struct {
 	// Dir is the tablet's directory.
 	Dir string
-	// Server is the one whose data are replaced, DB the way into it.
+	// Server is the recipient, whose data is replaced. DB is its connection pool.
 	Server *mysqld.Server
 	DB     *dba.DB
-	// User and Password log in to the server of any donor.
+	// User and Password are the credentials for donor servers.
 	User, Password string
-	// Release says whether the data of the server, which has ended, may go. It may be asked again after it said so. An error that wraps
-	// ErrKept gives the copy up; after any other the server stays down and it is asked again.
+	// Release is called after the server has stopped, and returns nil if its data may be discarded. It may be called again after it succeeds. An error that wraps ErrMustKeepData aborts the clone. After any other error the server stays down and the call is retried.
 	Release func(ctx context.Context) error
-	// BeforeSwap is called when the server has ended, before the copy takes the place of its data. It may be called again.
+	// BeforeSwap is called after the server has stopped and before the clone replaces its data. It must be idempotent.
 	BeforeSwap func() error
 	Log        *slog.Logger
-	// dies, if set by a test, is asked before each change on the disk; its error is the agent's end there.
-	dies func() error
+	// failpoint, if set by a test, is called before each change on disk. An error simulates an agent crash at that point.
+	failpoint func() error
 }
 
-// touch comes before each change on the disk.
-func (c *Cloner) touch() error {
-	if c.cfg.dies == nil {
+// checkFailpoint must be called before each change on disk.
+func (c *Cloner) checkFailpoint() error {
+	if c.cfg.failpoint == nil {
 		return nil
 	}
-	return c.cfg.dies()
+	return c.cfg.failpoint()
 }
 
-// Source is who is copied.
+// Source identifies the donor.
 type Source struct {
-	// Alias is the donor's, Host and Port its server's.
+	// Alias is the donor's tablet alias. Host and Port are the address of its server.
 	Alias, Host string
 	Port        uint32
-	// Fetch writes what the donor's agent sends, and returns nil only if that was all of it. For MariaDB.
+	// Fetch writes the backup stream from the donor's agent, and returns nil only if the stream was complete. It is used only for MariaDB.
 	Fetch func(ctx context.Context, to io.Writer) error
 }
 
-// Cloner copies for one server. It is safe for concurrent use.
+// Cloner manages the clones of one recipient server. It is safe for concurrent use.
 type Cloner struct {
 	cfg Config
-	// begin admits one at a time to begin or end a copy.
-	begin sync.Mutex
-	// writing is held while the record is written down, which lasts as long as the disk pleases. mu is not: the agent's status must come
-	// all the same.
-	writing sync.Mutex
+	// opMu serializes the calls that start or end a clone.
+	opMu sync.Mutex
+	// writeMu is held while the record is written, which can block indefinitely. mu is not held during the write, so a stalled disk does not block Status.
+	writeMu sync.Mutex
 
 	mu    sync.Mutex
 	rec   *record
 	bytes uint64
-	// stop ends the copy that is under way, stopped is closed when it has ended; nil when there is none.
+	// stop cancels the running transfer, and stopped is closed when it has ended. stop is nil if there is no transfer.
 	stop    context.CancelFunc
 	stopped chan struct{}
 }
 
-// Open reads what an earlier agent left: what it was receiving has failed.
+// Open loads the clone record left by a previous agent. A clone that was still being received is marked as failed.
 func Open(cfg Config) (*Cloner, error) {
 	c := &Cloner{cfg: cfg}
 	b, err := os.ReadFile(c.recordPath())
@@ -173,77 +167,76 @@ func Open(cfg Config) (*Cloner, error) {
 		return c, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the record of a copy: %w", err)
+		return nil, fmt.Errorf("read the clone record: %w", err)
 	}
 	rec := &record{}
 	if err := json.Unmarshal(b, rec); err != nil {
-		return nil, fmt.Errorf("read the record of a copy: %s is damaged; look which of the directories beside the server's data is good before you remove it: %w", c.recordPath(), err)
+		return nil, fmt.Errorf("read the clone record: %s is corrupt; check which directory next to the data directory holds valid data before removing the file: %w", c.recordPath(), err)
 	}
 	c.rec = rec
 	switch rec.Phase {
 	case done:
 		c.removeReplaced()
 	case receiving, failed:
-		was := rec.Phase
+		prevPhase := rec.Phase
 		if rec.Phase == receiving {
-			rec.Phase, rec.Error = failed, "the agent was restarted in the middle of it"
+			rec.Phase, rec.Error = failed, "the agent restarted during the clone"
 		}
-		if !c.mayWrite() {
-			c.breakOff(was)
+		if !c.mayBeCloning() {
+			c.cleanUpInterrupted(prevPhase)
 			break
 		}
-		// The server may take its time to end the copy, and the agent has its lease to keep. Whoever halts waits for it.
+		// Clean up in the background: the server may be slow to cancel the clone, and the agent must renew its lease. stopTransfer waits for the cleanup.
 		c.stop, c.stopped = func() {}, make(chan struct{})
 		go func(stopped chan struct{}) {
 			defer close(stopped)
-			c.breakOff(was)
+			c.cleanUpInterrupted(prevPhase)
 		}(c.stopped)
 	}
 	return c, nil
 }
 
-// breakOff removes what is left of a copy that an earlier agent was receiving, or giving up. That makes the room to write the record down; where
-// that fails all the same the tablet works without: the next agent finds out the same.
-func (c *Cloner) breakOff(was phase) {
+// cleanUpInterrupted removes the files of a clone that a previous agent was receiving or aborting, which frees space to write the record. A failure to write the record is not fatal, because the next agent reaches the same conclusion.
+func (c *Cloner) cleanUpInterrupted(prevPhase phase) {
 	rec := c.current()
 	if err := c.removeCopies(); err != nil {
-		c.cfg.Log.Warn("an unfinished copy could not be removed", "id", rec.ID, "error", err, "next", "it is removed when another one begins, or the agent")
+		c.cfg.Log.Warn("failed to remove an incomplete clone", "id", rec.ID, "error", err, "next", "removal is retried at the next clone or agent start")
 	}
-	if was == failed {
+	if prevPhase == failed {
 		return
 	}
-	if err := c.put(rec); err != nil {
-		c.cfg.Log.Error("the record of a copy cannot be written", "error", err)
+	if err := c.writeRecord(rec); err != nil {
+		c.cfg.Log.Error("failed to write the clone record", "error", err)
 	}
 }
 
-func (c *Cloner) recordPath() string { return filepath.Join(c.cfg.Dir, recordIn) }
+func (c *Cloner) recordPath() string { return filepath.Join(c.cfg.Dir, recordFile) }
 
-// beside is a path in the directory that has the server's data.
-func (c *Cloner) beside(name string) string {
+// siblingPath returns the path of name next to the server's data directory.
+func (c *Cloner) siblingPath(name string) string {
 	return filepath.Join(filepath.Dir(c.cfg.Server.DataDir()), name)
 }
 
-// change edits the record and writes it down before anybody acts on it.
-func (c *Cloner) change(edit func(*record)) error {
-	c.writing.Lock()
-	defer c.writing.Unlock()
+// updateRecord edits the record and persists it before the change becomes visible.
+func (c *Cloner) updateRecord(edit func(*record)) error {
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	next := c.current()
 	edit(&next)
-	return c.put(next)
+	return c.writeRecord(next)
 }
 
-// put writes a record down. Nobody else may write meanwhile.
-func (c *Cloner) put(next record) error {
+// writeRecord persists a record. The caller must exclude concurrent writers.
+func (c *Cloner) writeRecord(next record) error {
 	b, err := json.Marshal(next)
 	if err != nil {
-		return fmt.Errorf("write the record of a copy: %w", err)
+		return fmt.Errorf("write the clone record: %w", err)
 	}
-	if err := c.touch(); err != nil {
+	if err := c.checkFailpoint(); err != nil {
 		return err
 	}
 	if err := durable.Write(c.recordPath(), b, 0o640); err != nil {
-		return fmt.Errorf("write the record of a copy: %w", err)
+		return fmt.Errorf("write the clone record: %w", err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,7 +244,7 @@ func (c *Cloner) put(next record) error {
 	return nil
 }
 
-// Status is the present copy, or the last; nil if there never was one.
+// Status returns the status of the current or most recent clone, or nil if there has been none.
 func (c *Cloner) Status() *tabletv1.CloneStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -260,19 +253,19 @@ func (c *Cloner) Status() *tabletv1.CloneStatus {
 	}
 	r := *c.rec
 	s := &tabletv1.CloneStatus{
-		Id: &r.ID, Donor: &r.Donor, Phase: r.Phase.reported().Enum(), StartedAt: timestamppb.New(r.StartedAt),
+		Id: &r.ID, Donor: &r.Donor, Phase: r.Phase.toProto().Enum(), StartedAt: timestamppb.New(r.StartedAt),
 		TotalBytes: &r.Total, Bytes: proto.Uint64(c.bytes),
 	}
 	if r.Error != "" {
 		s.Error = &r.Error
 	}
 	if s.GetBytes() == 0 {
-		s.Bytes = nil // not measured yet, or by an agent before
+		s.Bytes = nil // not measured by this agent process yet
 	}
 	return s
 }
 
-// current is the record; that of a tablet which never was copied to is done.
+// current returns a copy of the record. Its phase is done if the tablet has never been cloned.
 func (c *Cloner) current() record {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -282,43 +275,42 @@ func (c *Cloner) current() record {
 	return *c.rec
 }
 
-func (c *Cloner) now() phase { return c.current().Phase }
+func (c *Cloner) currentPhase() phase { return c.current().Phase }
 
-// Begin begins a copy. The same id begins nothing twice, unless its copy has failed. A copy of another id that is not yet put
-// in place is given up, and so is one on which the server runs and does not replicate: its data are judged like any others before they go.
+// Begin starts a clone. Repeating an ID has no effect unless that clone has failed. A new ID aborts a clone that is not installed yet. It also supersedes an installed clone that is not replicating, whose data must then pass Config.Release like any other.
 func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	if id == "" || len(id) > MaxID {
-		return fmt.Errorf("the name of a copy has %d bytes, not 1 to %d", len(id), MaxID)
+		return fmt.Errorf("clone ID is %d bytes long, must be 1 to %d", len(id), MaxID)
 	}
-	c.begin.Lock()
-	defer c.begin.Unlock()
-	if c.same(id) && c.now() != failed {
+	c.opMu.Lock()
+	defer c.opMu.Unlock()
+	if c.hasID(id) && c.currentPhase() != failed {
 		return nil
 	}
-	if c.now() != joining {
-		if err := c.giveUp("copy " + id + " was begun instead"); err != nil {
+	if c.currentPhase() != joining {
+		if err := c.abort("clone " + id + " was started instead"); err != nil {
 			return err
 		}
 	}
 	total, err := c.sizeOf(ctx, src)
 	if err != nil {
-		return fmt.Errorf("ask %s how large it is: %w", src.Alias, err)
+		return fmt.Errorf("query the data size of donor %s: %w", src.Alias, err)
 	}
-	if c.now() == joining {
-		// Nobody wants the data back that this copy has replaced, and the disk need not hold three.
-		if err := c.remove(c.cfg.Server.DataDir() + besideOld); err != nil {
-			return fmt.Errorf("remove what the copy before has replaced: %w", err)
+	if c.currentPhase() == joining {
+		// The data replaced by the previous clone is no longer needed. Remove it so that the disk need not hold three copies.
+		if err := c.remove(c.cfg.Server.DataDir() + oldDataSuffix); err != nil {
+			return fmt.Errorf("remove the data replaced by the previous clone: %w", err)
 		}
-		c.halt()
+		c.stopTransfer()
 	}
-	if err := c.room(src.Alias, total); err != nil {
+	if err := c.checkDiskSpace(src.Alias, total); err != nil {
 		return err
 	}
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	now := time.Now().UTC()
-	next := record{ID: id, Donor: src.Alias, Phase: receiving, Dir: besideNew + now.Format("20060102T150405.000000"), StartedAt: now, Total: total}
-	if err := c.put(next); err != nil {
+	next := record{ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"), StartedAt: now, Total: total}
+	if err := c.writeRecord(next); err != nil {
 		return err
 	}
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -333,27 +325,27 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	return nil
 }
 
-func (c *Cloner) same(id string) bool { return c.current().ID == id }
+func (c *Cloner) hasID(id string) bool { return c.current().ID == id }
 
-// Abandon gives up a copy that is not put in place yet. One that there is not is success.
+// Abandon aborts a clone that is not installed yet. It returns nil if the clone does not exist.
 func (c *Cloner) Abandon(id string) error {
-	c.begin.Lock()
-	defer c.begin.Unlock()
-	if !c.same(id) || c.now() == failed || c.now() == done {
+	c.opMu.Lock()
+	defer c.opMu.Unlock()
+	if !c.hasID(id) || c.currentPhase() == failed || c.currentPhase() == done {
 		return nil
 	}
-	return c.giveUp("it was abandoned")
+	return c.abort("the clone was abandoned")
 }
 
-// Close ends a copy that is under way; what is being put in place is finished by the next agent.
+// Close cancels a running transfer. An install in progress is finished by the next agent.
 func (c *Cloner) Close() {
-	c.begin.Lock()
-	defer c.begin.Unlock()
-	c.halt()
+	c.opMu.Lock()
+	defer c.opMu.Unlock()
+	c.stopTransfer()
 }
 
-// halt ends what is being received and waits for its end.
-func (c *Cloner) halt() {
+// stopTransfer cancels the running transfer and waits for it to end.
+func (c *Cloner) stopTransfer() {
 	c.mu.Lock()
 	stop, stopped := c.stop, c.stopped
 	c.stop = nil
@@ -364,97 +356,97 @@ func (c *Cloner) halt() {
 	}
 }
 
-// giveUp ends and removes a copy that is not in place.
-func (c *Cloner) giveUp(why string) error {
-	before := c.now()
+// abort cancels and removes a clone that is not installed.
+func (c *Cloner) abort(reason string) error {
+	before := c.currentPhase()
 	switch before {
 	case swapping, adopting, joining, reverting:
 		return ErrBusy
 	}
-	c.halt()
+	c.stopTransfer()
 	if before == receiving || before == ready {
-		return c.keepOwn(why)
+		return c.failAndRemove(reason)
 	}
 	return c.removeCopies()
 }
 
-// removeCopies removes the copies that are not in place.
+// removeCopies removes all clone directories that are not installed.
 func (c *Cloner) removeCopies() error {
-	left, err := filepath.Glob(c.beside(besideNew + "*"))
+	left, err := filepath.Glob(c.siblingPath(cloneDirPrefix + "*"))
 	if err != nil {
-		return fmt.Errorf("look for unfinished copies: %w", err)
+		return fmt.Errorf("list incomplete clones: %w", err)
 	}
-	if len(left) > 0 && c.mayWrite() {
-		// Where that fails the files go all the same: the disk may be full of them.
-		if err := c.endClones(context.Background()); err != nil {
-			c.cfg.Log.Warn("the server may still be making a copy that is removed", "error", err)
+	if len(left) > 0 && c.mayBeCloning() {
+		// Remove the files even if cancellation fails, because they may be filling the disk.
+		if err := c.cancelServerClone(context.Background()); err != nil {
+			c.cfg.Log.Warn("the server may still be writing a clone that is being removed", "error", err)
 		}
 	}
 	for _, dir := range left {
 		if err := c.remove(dir); err != nil {
-			return fmt.Errorf("remove an unfinished copy: %w", err)
+			return fmt.Errorf("remove an incomplete clone: %w", err)
 		}
 	}
 	return nil
 }
 
-// room refuses what the disk cannot hold beside the old data: a copy of a donor that has so many bytes.
-func (c *Cloner) room(donor string, total uint64) error {
+// checkDiskSpace returns ErrNoSpace if the disk cannot hold a clone of total bytes in addition to the old data.
+func (c *Cloner) checkDiskSpace(donor string, total uint64) error {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(c.cfg.Server.Dir(), &disk); err != nil {
-		return fmt.Errorf("look at the disk: %w", err)
+		return fmt.Errorf("check free disk space: %w", err)
 	}
-	free, need := disk.Bavail*uint64(disk.Bsize), total+total/10+spareBytes
+	free, need := disk.Bavail*uint64(disk.Bsize), total+total/10+minFreeBytes
 	if free < need {
-		return fmt.Errorf("a copy of %s needs %d bytes beside the old data, and %d are free: %w", donor, need, free, ErrNoSpace)
+		return fmt.Errorf("a clone of %s needs %d bytes in addition to the old data, but only %d are free: %w", donor, need, free, ErrNoSpace)
 	}
 	return nil
 }
 
-// receive makes the copy and says what came of it.
+// receive transfers the clone and records the outcome.
 func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 	begin := time.Now()
 	c.cfg.Log.Info("clone_started", "id", rec.ID, "donor", rec.Donor, "bytes", rec.Total)
-	measuring, end := context.WithCancel(ctx)
+	measureCtx, end := context.WithCancel(ctx)
 	defer end()
-	go c.measure(measuring, rec.Dir)
+	go c.measure(measureCtx, rec.Dir)
 	at, err := c.fetch(ctx, rec, src)
-	if err == nil && len(at.position)+len(at.state) > positionMost {
-		err = fmt.Errorf("the donor's position has %d bytes", len(at.position)+len(at.state))
+	if err == nil && len(at.position)+len(at.state) > maxPositionBytes {
+		err = fmt.Errorf("the donor's GTID position is too long (%d bytes)", len(at.position)+len(at.state))
 	}
 	if err == nil {
-		err = flushTree(c.beside(rec.Dir))
+		err = flushTree(c.siblingPath(rec.Dir))
 	}
 	if err == nil {
-		err = c.change(func(r *record) { r.Phase, r.Position, r.State = ready, at.position, at.state })
+		err = c.updateRecord(func(r *record) { r.Phase, r.Position, r.State = ready, at.position, at.state })
 	}
 	if err == nil {
 		c.cfg.Log.Info("clone_ready", "id", rec.ID, "donor", rec.Donor, "took", time.Since(begin).Round(time.Millisecond))
 		return
 	}
 	if ctx.Err() != nil {
-		err = fmt.Errorf("it was ended: %w", err)
+		err = fmt.Errorf("the clone was canceled: %w", err)
 	}
 	c.cfg.Log.Warn("clone_failed", "id", rec.ID, "donor", rec.Donor, "error", err)
-	err = errors.Join(err, os.RemoveAll(c.beside(rec.Dir)))
-	if err := c.change(func(r *record) { r.Phase, r.Error = failed, err.Error() }); err != nil {
-		c.cfg.Log.Error("the record of a copy cannot be written", "error", err)
+	err = errors.Join(err, os.RemoveAll(c.siblingPath(rec.Dir)))
+	if err := c.updateRecord(func(r *record) { r.Phase, r.Error = failed, err.Error() }); err != nil {
+		c.cfg.Log.Error("failed to write the clone record", "error", err)
 	}
 }
 
-func (c *Cloner) fetch(ctx context.Context, rec record, src Source) (standing, error) {
+func (c *Cloner) fetch(ctx context.Context, rec record, src Source) (backupPosition, error) {
 	if c.cfg.Server.Binary().Flavor.IsMariaDB() {
 		return c.fetchMariaDB(ctx, rec, src)
 	}
-	return standing{}, c.fetchMySQL(ctx, rec, src)
+	return backupPosition{}, c.fetchMySQL(ctx, rec, src)
 }
 
-// standing is where a copy of MariaDB is in its history; that of MySQL has it in its data.
-type standing struct{ position, state string }
+// backupPosition is the GTID position and binlog state of a MariaDB clone. A MySQL clone carries its position in its data.
+type backupPosition struct{ position, state string }
 
-// measure keeps the size of the growing copy.
+// measure periodically records the size of the incoming clone.
 func (c *Cloner) measure(ctx context.Context, dir string) {
-	ticker := time.NewTicker(measureEvery)
+	ticker := time.NewTicker(measureInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -463,8 +455,8 @@ func (c *Cloner) measure(ctx context.Context, dir string) {
 		case <-ticker.C:
 		}
 		var sum uint64
-		// Files come and go meanwhile: what cannot be looked at counts nothing.
-		_ = filepath.WalkDir(c.beside(dir), func(_ string, d fs.DirEntry, err error) error {
+		// Files are created and removed concurrently, so ignore errors.
+		_ = filepath.WalkDir(c.siblingPath(dir), func(_ string, d fs.DirEntry, err error) error {
 			if err == nil && d.Type().IsRegular() {
 				if info, err := d.Info(); err == nil {
 					sum += uint64(info.Size())

@@ -20,19 +20,19 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// bed is a tablet's directory without a running server. What is in a directory is told by one file.
-type bed struct {
+// fixture is a tablet directory with no running server. A marker file identifies the contents of each data directory.
+type fixture struct {
 	t   *testing.T
 	dir string
 	srv *mysqld.Server
-	// asked is how often it was asked whether the data may go, kept the answer.
-	asked int
-	kept  error
-	// parted says that the agent was told that the data go.
-	parted bool
+	// releaseCalls counts the calls to Config.Release, which returns releaseErr.
+	releaseCalls int
+	releaseErr   error
+	// beforeSwapCalled is true once Config.BeforeSwap has been called.
+	beforeSwapCalled bool
 }
 
-func newBed(t *testing.T) *bed {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	dir := t.TempDir()
 	srv, err := mysqld.New(t.Context(), mysqld.Config{
@@ -41,10 +41,10 @@ func newBed(t *testing.T) *bed {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &bed{t: t, dir: dir, srv: srv}
+	return &fixture{t: t, dir: dir, srv: srv}
 }
 
-func (b *bed) put(name, content string) {
+func (b *fixture) put(name, content string) {
 	b.t.Helper()
 	dir := filepath.Join(b.dir, "server", name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -55,7 +55,7 @@ func (b *bed) put(name, content string) {
 	}
 }
 
-func (b *bed) whose(name string) string {
+func (b *fixture) marker(name string) string {
 	content, err := os.ReadFile(filepath.Join(b.dir, "server", name, "whose"))
 	if errors.Is(err, os.ErrNotExist) {
 		return ""
@@ -66,18 +66,18 @@ func (b *bed) whose(name string) string {
 	return string(content)
 }
 
-// open is what an agent finds that was started now.
-func (b *bed) open(rec record) *Cloner {
+// open writes rec and opens a Cloner on it, as a restarted agent would.
+func (b *fixture) open(rec record) *Cloner {
 	b.t.Helper()
 	c := &Cloner{cfg: Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket()}), Log: slog.New(slog.DiscardHandler),
-		BeforeSwap: func() error { b.parted = true; return nil },
+		BeforeSwap: func() error { b.beforeSwapCalled = true; return nil },
 		Release: func(context.Context) error {
-			b.asked++
-			return b.kept
+			b.releaseCalls++
+			return b.releaseErr
 		},
 	}}
-	if err := c.put(rec); err != nil {
+	if err := c.writeRecord(rec); err != nil {
 		b.t.Fatal(err)
 	}
 	again, err := Open(c.cfg)
@@ -87,40 +87,39 @@ func (b *bed) open(rec record) *Cloner {
 	return again
 }
 
-// errDied is the end of an agent.
-var errDied = errors.New("the agent died")
+// errCrashed simulates an agent crash.
+var errCrashed = errors.New("the agent died")
 
-// TestBrokenOffAnywhere has the agent die before each change on the disk, one after the other until a life has none left, and starts
-// another one on what is there then: it comes to the same end.
-func TestBrokenOffAnywhere(t *testing.T) {
+// TestCrashAtEveryStep crashes the agent before each change on disk in turn, and verifies that a restarted agent always reaches the same result.
+func TestCrashAtEveryStep(t *testing.T) {
 	install := func(c *Cloner) error { return c.Install("x", false) }
-	fails := func(c *Cloner) error { return c.StartFailed(errors.New("no such luck")) }
+	fails := func(c *Cloner) error { return c.StartFailed(errors.New("injected failure")) }
 	for name, tt := range map[string]struct {
 		phase           phase
 		starts          int
-		data, old, copy string // whose the directories are, empty for none
+		data, old, copy string // directory markers; empty if the directory is absent
 		begin           func(*Cloner) error
 		want            phase
 		wantData        string
 		wantOld         string
-		changes         int // at least
+		changes         int // minimum number of changes on disk
 	}{
-		"installed":                   {ready, 0, "mine", "", "theirs", install, adopting, "theirs", "mine", 5},
-		"with the remains of another": {ready, 0, "mine", "ancient", "theirs", install, adopting, "theirs", "mine", 5},
-		"a tablet that had no data":   {ready, 0, "", "", "theirs", install, adopting, "theirs", "", 3},
-		"taken back":                  {adopting, maxStarts - 1, "theirs", "mine", "", fails, failed, "mine", "", 4},
-		"taken back without old data": {adopting, maxStarts - 1, "theirs", "", "", fails, failed, "", "", 3},
+		"installed":                           {ready, 0, "mine", "", "theirs", install, adopting, "theirs", "mine", 5},
+		"with old data from an earlier clone": {ready, 0, "mine", "ancient", "theirs", install, adopting, "theirs", "mine", 5},
+		"a tablet that had no data":           {ready, 0, "", "", "theirs", install, adopting, "theirs", "", 3},
+		"rolled back":                         {adopting, maxStarts - 1, "theirs", "mine", "", fails, failed, "mine", "", 4},
+		"rolled back without old data":        {adopting, maxStarts - 1, "theirs", "", "", fails, failed, "", "", 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for point := 0; ; point++ {
-				b := newBed(t)
-				for dir, whose := range map[string]string{"data": tt.data, "data.old": tt.old, "copy-1": tt.copy} {
-					if whose != "" {
-						b.put(dir, whose)
+				b := newFixture(t)
+				for dir, marker := range map[string]string{"data": tt.data, "data.old": tt.old, "copy-1": tt.copy} {
+					if marker != "" {
+						b.put(dir, marker)
 					}
 				}
-				life := func(c *Cloner) error {
-					if c.now() == tt.phase {
+				run := func(c *Cloner) error {
+					if c.currentPhase() == tt.phase {
 						if err := tt.begin(c); err != nil {
 							return err
 						}
@@ -129,33 +128,33 @@ func TestBrokenOffAnywhere(t *testing.T) {
 					return err
 				}
 				c, left := b.open(record{ID: "x", Phase: tt.phase, Dir: "copy-1", Starts: tt.starts}), point
-				c.cfg.dies = func() error {
+				c.cfg.failpoint = func() error {
 					if left--; left < 0 {
-						return errDied
+						return errCrashed
 					}
 					return nil
 				}
-				err := life(c)
-				if tt.phase == ready && b.whose("data") == "theirs" && !b.parted {
-					t.Errorf("before change %d: the copy is in place, and the agent was not told", point)
+				err := run(c)
+				if tt.phase == ready && b.marker("data") == "theirs" && !b.beforeSwapCalled {
+					t.Errorf("before change %d: the clone was installed without calling BeforeSwap", point)
 				}
-				if died := errors.Is(err, errDied); err != nil && !died {
+				if died := errors.Is(err, errCrashed); err != nil && !died {
 					t.Fatalf("before change %d: %v", point, err)
 				} else if !died && point < tt.changes {
-					t.Fatalf("a life has %d changes, not %d or more", point, tt.changes)
+					t.Fatalf("a full run made %d changes, want at least %d", point, tt.changes)
 				} else if died {
-					asked, moved := b.asked, b.whose("data") != tt.data
+					asked, moved := b.releaseCalls, b.marker("data") != tt.data
 					c = b.open(c.current())
-					if err = life(c); moved && b.asked != asked {
-						t.Errorf("died before change %d: it was asked whether data may go that are gone", point)
+					if err = run(c); moved && b.releaseCalls != asked {
+						t.Errorf("crash before change %d: Release was called after the data had been moved", point)
 					}
 				}
-				if err != nil || c.now() != tt.want || b.whose("data") != tt.wantData || b.whose("data.old") != tt.wantOld || b.whose("copy-1") != "" {
-					t.Errorf("died before change %d: %v, %s with the data of %q and aside those of %q", point, err, c.now(), b.whose("data"), b.whose("data.old"))
+				if err != nil || c.currentPhase() != tt.want || b.marker("data") != tt.wantData || b.marker("data.old") != tt.wantOld || b.marker("copy-1") != "" {
+					t.Errorf("crash before change %d: %v, phase %s, data %q, old data %q", point, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
 				}
-				// What comes after it again changes nothing.
-				if _, err := c.Advance(t.Context()); err != nil || b.whose("data") != tt.wantData {
-					t.Errorf("once more: %v, data of %q", err, b.whose("data"))
+				// Another call changes nothing.
+				if _, err := c.Advance(t.Context()); err != nil || b.marker("data") != tt.wantData {
+					t.Errorf("once more: %v, data of %q", err, b.marker("data"))
 				}
 				if left >= 0 {
 					return
@@ -165,21 +164,21 @@ func TestBrokenOffAnywhere(t *testing.T) {
 	}
 }
 
-// TestLeftAlone: what is not being put in place stays where it is; what was being received has failed with the agent.
-func TestLeftAlone(t *testing.T) {
+// TestAdvanceIgnoresOtherPhases verifies that no directory moves unless a swap or rollback is pending, and that a restart fails a clone that was being received.
+func TestAdvanceIgnoresOtherPhases(t *testing.T) {
 	for before, after := range map[phase]phase{receiving: failed, ready: ready, adopting: adopting, joining: joining, failed: failed, done: done} {
-		b := newBed(t)
-		b.put("data", "whoever's")
+		b := newFixture(t)
+		b.put("data", "current")
 		b.put("data.old", "mine")
 		c := b.open(record{ID: "x", Phase: before, Dir: "copy-1"})
-		if changed, err := c.Advance(t.Context()); changed || err != nil || c.now() != after || b.whose("data") != "whoever's" || b.whose("data.old") != "mine" || b.asked != 0 {
-			t.Errorf("%s: changed %t, %v, %s with the data of %q and aside those of %q", before, changed, err, c.now(), b.whose("data"), b.whose("data.old"))
+		if changed, err := c.Advance(t.Context()); changed || err != nil || c.currentPhase() != after || b.marker("data") != "current" || b.marker("data.old") != "mine" || b.releaseCalls != 0 {
+			t.Errorf("%s: changed %t, %v, phase %s, data %q, old data %q", before, changed, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
 		}
 	}
 }
 
-// TestKept: data that are not released stay, with a copy that is given up or, if nobody can say, tried again; with discard nobody is asked.
-func TestKept(t *testing.T) {
+// TestReleaseControlsSwap verifies that the old data stays unless Release succeeds. ErrMustKeepData aborts the clone, other errors are retried, and discard skips the call.
+func TestReleaseControlsSwap(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answer  error
 		discard bool
@@ -187,122 +186,122 @@ func TestKept(t *testing.T) {
 		data    string
 		asks    int
 	}{
-		"they must stay":  {fmt.Errorf("a row: %w", ErrKept), false, failed, "mine", 1},
-		"nobody can say":  {errors.New("the primary is silent"), false, swapping, "mine", 1},
-		"they may go":     {nil, false, adopting, "theirs", 1},
-		"nobody is asked": {ErrKept, true, adopting, "theirs", 0},
+		"data must be kept":       {fmt.Errorf("a row: %w", ErrMustKeepData), false, failed, "mine", 1},
+		"check fails":             {errors.New("the primary is silent"), false, swapping, "mine", 1},
+		"data released":           {nil, false, adopting, "theirs", 1},
+		"discard skips the check": {ErrMustKeepData, true, adopting, "theirs", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBed(t)
+			b := newFixture(t)
 			b.put("data", "mine")
 			b.put("copy-1", "theirs")
 			c := b.open(record{ID: "x", Phase: ready, Dir: "copy-1"})
-			b.kept = tt.answer
+			b.releaseErr = tt.answer
 			if err := c.Install("x", tt.discard); err != nil || !c.Replacing() {
-				t.Fatalf("install: %v, %s", err, c.now())
+				t.Fatalf("install: %v, %s", err, c.currentPhase())
 			}
-			// The agent may die before it does it.
+			// The agent may crash before the swap.
 			c = b.open(c.current())
 			if _, err := c.Advance(t.Context()); (err != nil) != (tt.want == swapping) {
 				t.Errorf("advance: %v", err)
 			}
-			if c.now() != tt.want || b.whose("data") != tt.data || b.asked != tt.asks || c.Replacing() != (tt.want == swapping) {
-				t.Errorf("%s with the data of %q, asked %d times", c.now(), b.whose("data"), b.asked)
+			if c.currentPhase() != tt.want || b.marker("data") != tt.data || b.releaseCalls != tt.asks || c.Replacing() != (tt.want == swapping) {
+				t.Errorf("phase %s, data %q, %d Release calls", c.currentPhase(), b.marker("data"), b.releaseCalls)
 			}
-			if left := b.whose("copy-1"); (left != "") != (tt.want == swapping) {
-				t.Errorf("the copy is still of %q", left)
+			if left := b.marker("copy-1"); (left != "") != (tt.want == swapping) {
+				t.Errorf("the clone directory has marker %q", left)
 			}
 			if tt.want == failed && !strings.Contains(c.Status().GetError(), "a row") {
-				t.Errorf("why is not told: %v", c.Status())
+				t.Errorf("the status lacks the reason: %v", c.Status())
 			}
 		})
 	}
 }
 
-func TestLostBoth(t *testing.T) {
-	b := newBed(t)
+func TestDataAndCloneMissing(t *testing.T) {
+	b := newFixture(t)
 	c := b.open(record{ID: "x", Phase: swapping, Dir: "copy-1"})
-	if _, err := c.Advance(t.Context()); err == nil || c.now() != swapping {
-		t.Errorf("with neither data nor copy it goes on: %v, %s", err, c.now())
+	if _, err := c.Advance(t.Context()); err == nil || c.currentPhase() != swapping {
+		t.Errorf("Advance proceeded with neither data nor clone: %v, %s", err, c.currentPhase())
 	}
 }
 
-// TestStartsFail: a server that does not start on its copy gets its old data back, and not sooner than after some attempts.
-func TestStartsFail(t *testing.T) {
-	b := newBed(t)
+// TestRollbackAfterFailedStarts verifies that the old data is restored after maxStarts failed starts, and no sooner.
+func TestRollbackAfterFailedStarts(t *testing.T) {
+	b := newFixture(t)
 	b.put("data", "theirs")
 	b.put("data.old", "mine")
 	c := b.open(record{ID: "x", Phase: adopting, Dir: "copy-1"})
 	for i := range maxStarts {
-		if !c.Pending() || c.now() != adopting {
-			t.Fatalf("after %d failures it is %s", i, c.now())
+		if !c.Pending() || c.currentPhase() != adopting {
+			t.Fatalf("after %d failures it is %s", i, c.currentPhase())
 		}
-		if err := errors.Join(c.StartFailed(errors.New("no such luck")), c.StartFailed(context.Canceled)); err != nil {
+		if err := errors.Join(c.StartFailed(errors.New("injected failure")), c.StartFailed(context.Canceled)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if changed, err := c.Advance(t.Context()); !changed || err != nil || b.whose("data") != "mine" || !strings.Contains(c.Status().GetError(), "no such luck") {
-		t.Errorf("changed %v, %v, data of %q, %v", changed, err, b.whose("data"), c.Status())
+	if changed, err := c.Advance(t.Context()); !changed || err != nil || b.marker("data") != "mine" || !strings.Contains(c.Status().GetError(), "injected failure") {
+		t.Errorf("changed %v, %v, data of %q, %v", changed, err, b.marker("data"), c.Status())
 	}
 }
 
-// TestWithdraw: who becomes the primary keeps its data, unless they are replaced already.
+// TestWithdraw verifies that a tablet being promoted keeps its data unless the swap has already started.
 func TestWithdraw(t *testing.T) {
-	b := newBed(t)
+	b := newFixture(t)
 	b.put("data", "mine")
 	b.put("copy-1", "theirs")
 	c := b.open(record{ID: "x", Phase: swapping, Dir: "copy-1"})
-	if err := c.Withdraw(); err != nil || c.Pending() || b.whose("data") != "mine" || b.whose("copy-1") != "" {
-		t.Errorf("%v: %s, data of %q", err, c.now(), b.whose("data"))
+	if err := c.Withdraw(); err != nil || c.Pending() || b.marker("data") != "mine" || b.marker("copy-1") != "" {
+		t.Errorf("%v: %s, data of %q", err, c.currentPhase(), b.marker("data"))
 	}
-	b = newBed(t)
+	b = newFixture(t)
 	b.put("data.old", "mine")
 	b.put("copy-1", "theirs")
 	c = b.open(record{ID: "x", Phase: swapping, Dir: "copy-1"})
-	if err := c.Withdraw(); err == nil || !c.Pending() || b.whose("copy-1") != "theirs" {
-		t.Errorf("in the middle of it: %v, %s", err, c.now())
+	if err := c.Withdraw(); err == nil || !c.Pending() || b.marker("copy-1") != "theirs" {
+		t.Errorf("during the swap: %v, %s", err, c.currentPhase())
 	}
 }
 
-// TestOneAtATime: what is being put in place is not given up for another copy, and an id that nobody has is not installed.
-func TestOneAtATime(t *testing.T) {
+// TestOneCloneAtATime verifies that a new clone does not abort an install in progress, and that an unknown ID cannot be installed.
+func TestOneCloneAtATime(t *testing.T) {
 	for phase, busy := range map[phase]bool{swapping: true, adopting: true, joining: false, reverting: true, ready: false, failed: false, done: false} {
-		c := newBed(t).open(record{ID: "x", Phase: phase, Dir: "copy-1"})
-		// The donor does not exist, so what is not busy fails later.
+		c := newFixture(t).open(record{ID: "x", Phase: phase, Dir: "copy-1"})
+		// The donor does not exist, so a call that passes the busy check fails later.
 		err := c.Begin(t.Context(), "y", Source{Alias: "zone1-9", Host: "127.0.0.1", Port: uint32(servers.FreePort(t))})
 		if err == nil || errors.Is(err, ErrBusy) != busy {
 			t.Errorf("%s: %v", phase, err)
 		}
 		if err := c.Install("y", false); !errors.Is(err, ErrNotReady) {
-			t.Errorf("%s: a copy that is not there is installed: %v", phase, err)
+			t.Errorf("%s: installed a nonexistent clone: %v", phase, err)
 		}
-		// One that was ready was given up for the other, and must not be installed: it is gone.
+		// A ready clone was removed in favor of the new one, so it must not be installed.
 		if err := c.Install("x", false); (err == nil) == (phase == ready || phase == failed || phase == reverting) {
 			t.Errorf("%s: install: %v", phase, err)
 		}
 	}
-	c := newBed(t).open(record{ID: "x", Phase: ready})
+	c := newFixture(t).open(record{ID: "x", Phase: ready})
 	if err := c.Begin(t.Context(), "", Source{}); err == nil {
-		t.Error("a copy without a name")
+		t.Error("accepted an empty clone ID")
 	}
 	if s := c.Status(); s.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
 		t.Errorf("the status: %v", s)
 	}
 }
 
-// TestBrokenOff: what an agent's end has left of a copy makes room for the record, and one that cannot be written keeps no agent from starting.
-func TestBrokenOff(t *testing.T) {
+// TestOpenRemovesInterruptedClone verifies that Open removes a partial clone before it writes the record, and succeeds even if that write fails.
+func TestOpenRemovesInterruptedClone(t *testing.T) {
 	for _, writes := range []bool{true, false} {
-		b := newBed(t)
+		b := newFixture(t)
 		b.put("data", "mine")
 		b.put("copy-1", "half")
 		c := &Cloner{cfg: Config{Dir: b.dir, Server: b.srv, Log: slog.New(slog.DiscardHandler)}}
-		if err := c.put(record{ID: "x", Phase: receiving, Dir: "copy-1"}); err != nil {
+		if err := c.writeRecord(record{ID: "x", Phase: receiving, Dir: "copy-1"}); err != nil {
 			t.Fatal(err)
 		}
 		if changes := 0; !writes {
-			c.cfg.dies = func() error {
-				if changes++; changes > 1 { // the first is the end of the copy
+			c.cfg.failpoint = func() error {
+				if changes++; changes > 1 { // the first change removes the clone
 					return unix.ENOSPC
 				}
 				return nil
@@ -312,33 +311,33 @@ func TestBrokenOff(t *testing.T) {
 		if err != nil {
 			t.Fatalf("writes %v: %v", writes, err)
 		}
-		if again.now() != failed || b.whose("copy-1") != "" || b.whose("data") != "mine" || again.Status().GetError() == "" {
-			t.Errorf("writes %v: it is %s, %q is left of the copy", writes, again.now(), b.whose("copy-1"))
+		if again.currentPhase() != failed || b.marker("copy-1") != "" || b.marker("data") != "mine" || again.Status().GetError() == "" {
+			t.Errorf("writes %v: it is %s, %q is left of the copy", writes, again.currentPhase(), b.marker("copy-1"))
 		}
 	}
 }
 
-// TestStalledDisk: while the record cannot be written the status is told as it was.
+// TestStalledDisk verifies that Status returns the previous state while a write of the record is blocked.
 func TestStalledDisk(t *testing.T) {
-	c := newBed(t).open(record{ID: "x", Phase: ready, Dir: "copy-1"})
+	c := newFixture(t).open(record{ID: "x", Phase: ready, Dir: "copy-1"})
 	blocked := c.recordPath() + ".new"
-	if err := unix.Mkfifo(blocked, 0o600); err != nil { // opening it to write waits for somebody who reads
+	if err := unix.Mkfifo(blocked, 0o600); err != nil { // opening a FIFO for writing blocks until it has a reader
 		t.Fatal(err)
 	}
 	written := make(chan error, 1)
 	go func() { written <- c.Install("x", false) }()
-	for deadline := time.Now().Add(30 * time.Second); c.writing.TryLock(); runtime.Gosched() {
-		c.writing.Unlock()
+	for deadline := time.Now().Add(30 * time.Second); c.writeMu.TryLock(); runtime.Gosched() {
+		c.writeMu.Unlock()
 		if time.Now().After(deadline) {
-			t.Fatal("nobody writes")
+			t.Fatal("the write did not start")
 		}
 	}
-	told := make(chan *tabletv1.CloneStatus, 1)
-	go func() { told <- c.Status() }()
+	statusCh := make(chan *tabletv1.CloneStatus, 1)
+	go func() { statusCh <- c.Status() }()
 	select {
-	case s := <-told:
+	case s := <-statusCh:
 		if s.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY || c.Pending() {
-			t.Errorf("it is in force before it is on record: %v", s)
+			t.Errorf("the change is visible before it is persisted: %v", s)
 		}
 	case <-time.After(30 * time.Second):
 		t.Error("the status waits for the disk")
@@ -349,7 +348,7 @@ func TestStalledDisk(t *testing.T) {
 	}
 	defer r.Close()
 	if err := <-written; err == nil { // a pipe cannot be flushed
-		t.Error("it is said to be on record")
+		t.Error("Install succeeded although the record was not synced")
 	}
 }
 
@@ -366,24 +365,24 @@ func TestStateAt(t *testing.T) {
 		}
 	}
 	if _, err := stateAt("rubbish", ""); err == nil {
-		t.Error("rubbish is no history")
+		t.Error("accepted an invalid binlog state")
 	}
 }
 
-func TestFurthest(t *testing.T) {
-	for _, tt := range []struct{ said, table, want string }{
+func TestMaxPosition(t *testing.T) {
+	for _, tt := range []struct{ reported, table, want string }{
 		{"", "", ""},
 		{"0-1-9", "", "0-1-9"},
-		{"0-1-9", "0-1-10", "0-1-10"}, // a replica's copy is ahead of what the backup says
-		{"0-2-9", "0-1-5", "0-2-9"},   // a primary's table is as old as its reign
+		{"0-1-9", "0-1-10", "0-1-10"}, // a replica's data is ahead of the position in the backup
+		{"0-2-9", "0-1-5", "0-2-9"},   // a primary's gtid_slave_pos dates from its promotion
 		{"1-1-4,0-1-9", "0-1-8,2-1-1", "0-1-9,1-1-4,2-1-1"},
 	} {
-		if got, err := furthest(tt.said, tt.table); err != nil || got != tt.want {
-			t.Errorf("%q and %q: %q, %v", tt.said, tt.table, got, err)
+		if got, err := maxPosition(tt.reported, tt.table); err != nil || got != tt.want {
+			t.Errorf("%q and %q: %q, %v", tt.reported, tt.table, got, err)
 		}
 	}
-	if _, err := furthest("0-1-9", "rubbish"); err == nil {
-		t.Error("rubbish is no position")
+	if _, err := maxPosition("0-1-9", "rubbish"); err == nil {
+		t.Error("accepted an invalid position")
 	}
 }
 
@@ -403,25 +402,25 @@ func TestReadPosition(t *testing.T) {
 		}
 	}
 	if _, err := readPosition(t.TempDir()); err == nil {
-		t.Error("a copy that does not say where it is")
+		t.Error("accepted a backup without a position file")
 	}
 }
 
-// TestReplaced: what a copy has replaced goes when nobody wants it back, and what an agent's end has left of it goes with the next one.
-func TestReplaced(t *testing.T) {
-	b := newBed(t)
+// TestOldDataIsRemoved verifies that Joined deletes the old data, and that a restarted agent deletes any remainder.
+func TestOldDataIsRemoved(t *testing.T) {
+	b := newFixture(t)
 	b.put("data", "theirs")
 	b.put("data.old", "mine")
 	c := b.open(record{ID: "x", Phase: joining, Dir: "copy-1"})
-	if err := c.Joined(); err != nil || c.now() != done || b.whose("data.old") != "" {
-		t.Errorf("%v: %s, aside are the data of %q", err, c.now(), b.whose("data.old"))
+	if err := c.Joined(); err != nil || c.currentPhase() != done || b.marker("data.old") != "" {
+		t.Errorf("%v: phase %s, old data %q", err, c.currentPhase(), b.marker("data.old"))
 	}
-	gone := func() bool { return !exists(c.beside(replaced)) }
-	until(t, "the old data to go", gone)
-	b.put(replaced, "mine")
+	gone := func() bool { return !exists(c.siblingPath(discardedDir)) }
+	waitFor(t, "the old data to be removed", gone)
+	b.put(discardedDir, "mine")
 	b.open(c.current())
-	until(t, "what was left of them to go", gone)
-	if b.whose("data") != "theirs" {
-		t.Error("the data are gone as well")
+	waitFor(t, "the remaining old data to be removed", gone)
+	if b.marker("data") != "theirs" {
+		t.Error("the current data was removed too")
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestEndOfMySQLCopies: a copy that is under way ends, and leaves no files, when another agent starts and when it is abandoned. Nothing is
-// killed on the recipient, which may hang of that, unless the donor is gone.
-func TestEndOfMySQLCopies(t *testing.T) {
+// TestCancelMySQLClone verifies that a running clone stops and leaves no files when the agent restarts or the clone is abandoned. KILL can hang the recipient, so it must be used there only if the donor is down.
+func TestCancelMySQLClone(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	start := func(id uint32) (*servers.Server, *dba.DB) {
@@ -37,7 +36,7 @@ func TestEndOfMySQLCopies(t *testing.T) {
 		must(err)
 		return res
 	}
-	// begin returns when files come, at most so many MiB in a second.
+	// begin starts a clone limited to rate MiB/s and returns when the first files arrive.
 	begin := func(rate string) *Cloner {
 		t.Helper()
 		must(db.Exec(ctx, "SET GLOBAL clone_max_data_bandwidth = "+rate))
@@ -45,11 +44,11 @@ func TestEndOfMySQLCopies(t *testing.T) {
 		must(err)
 		t.Cleanup(c.Close)
 		must(c.Begin(ctx, "x", Source{Alias: "zone1-102", Host: "127.0.0.1", Port: uint32(donor.Port)}))
-		tick := time.NewTicker(endEvery)
+		tick := time.NewTicker(cancelPollInterval)
 		defer tick.Stop()
-		for files := []string(nil); len(files) == 0; files, _ = filepath.Glob(c.beside(besideNew + "*/ibdata1")) {
-			if c.now() == failed || ctx.Err() != nil {
-				t.Fatalf("no files come: %v", c.Status())
+		for files := []string(nil); len(files) == 0; files, _ = filepath.Glob(c.siblingPath(cloneDirPrefix + "*/ibdata1")) {
+			if c.currentPhase() == failed || ctx.Err() != nil {
+				t.Fatalf("no files received: %v", c.Status())
 			}
 			<-tick.C
 		}
@@ -57,18 +56,18 @@ func TestEndOfMySQLCopies(t *testing.T) {
 	}
 	ended := func(c *Cloner, how string, killed bool) {
 		t.Helper()
-		left, _ := filepath.Glob(c.beside(besideNew + "*"))
+		left, _ := filepath.Glob(c.siblingPath(cloneDirPrefix + "*"))
 		running, kills := ask(receivingThreads), ask("SHOW GLOBAL STATUS LIKE 'Com_kill'").Text(0, 1)
-		if len(left) > 0 || len(running.Rows) > 0 || (kills != "0") != killed || c.now() != failed {
-			t.Fatalf("%s: it is %s, %v is left, %d statements run, %s were killed on the recipient", how, c.now(), left, len(running.Rows), kills)
+		if len(left) > 0 || len(running.Rows) > 0 || (kills != "0") != killed || c.currentPhase() != failed {
+			t.Fatalf("%s: it is %s, %v is left, %d statements run, %s were killed on the recipient", how, c.currentPhase(), left, len(running.Rows), kills)
 		}
 	}
 
 	c := begin("1")
-	heir := cfg
-	heir.Dir = t.TempDir() // the first one is not really dead, and writes its record when its statement fails
-	must((&Cloner{cfg: heir}).put(c.current()))
-	next, err := Open(heir)
+	nextCfg := cfg
+	nextCfg.Dir = t.TempDir() // the first Cloner is still alive and writes its record when its statement fails
+	must((&Cloner{cfg: nextCfg}).writeRecord(c.current()))
+	next, err := Open(nextCfg)
 	must(err)
 	next.Close()
 	ended(next, "another agent", false)
@@ -79,7 +78,7 @@ func TestEndOfMySQLCopies(t *testing.T) {
 	ended(c, "abandoned", false)
 
 	c = begin("0")
-	if <-c.stopped; c.now() != ready {
+	if <-c.stopped; c.currentPhase() != ready {
 		t.Fatalf("the next copy: %v", c.Status())
 	}
 	must(c.Abandon("x"))

@@ -23,28 +23,28 @@ import (
 )
 
 const (
-	// askTime bounds a short question to a server.
-	askTime = 10 * time.Second
-	// maxComplaint is how much of the end of a tool's messages is kept, in bytes.
-	maxComplaint = 2 << 10
-	// wellDone is what mariadb-backup says last when it has succeeded.
-	wellDone = "completed OK!"
+	// queryTimeout bounds a short query.
+	queryTimeout = 10 * time.Second
+	// maxToolOutput is how many trailing bytes of a tool's output are kept.
+	maxToolOutput = 2 << 10
+	// backupSuccessMarker is the last message of a successful mariadb-backup run.
+	backupSuccessMarker = "completed OK!"
 )
 
 func (s Source) addr() string {
 	return net.JoinHostPort(s.Host, strconv.FormatUint(uint64(s.Port), 10))
 }
 
-// dial is the way to a donor's server at host:port. The caller closes it.
+// dial returns a connection pool for the donor's server at addr. The caller must close it.
 func (c *Cloner) dial(addr string) *dba.DB {
 	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: c.cfg.User, Password: c.cfg.Password})
 }
 
-// ask puts a question with one answer to the donor's server.
-func (c *Cloner) ask(ctx context.Context, src Source, query string) (string, error) {
+// queryDonor runs a query that returns a single value on the donor's server.
+func (c *Cloner) queryDonor(ctx context.Context, src Source, query string) (string, error) {
 	db := c.dial(src.addr())
 	defer db.Close()
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	res, err := db.Query(ctx, query)
 	if err != nil {
@@ -55,23 +55,22 @@ func (c *Cloner) ask(ctx context.Context, src Source, query string) (string, err
 
 // sizeOf asks a donor for the size of its tables, in bytes.
 func (c *Cloner) sizeOf(ctx context.Context, src Source) (uint64, error) {
-	text, err := c.ask(ctx, src, c.cfg.Server.Binary().Flavor.TablespacesQuery())
+	text, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.TablespacesQuery())
 	if err != nil {
 		return 0, err
 	}
 	return strconv.ParseUint(text, 10, 64)
 }
 
-// stateAt is the last transaction of each server in a history up to a position, by what was known of it a while before: the servers that
-// the position names have gone on since, and no other has.
+// stateAt derives the gtid_binlog_state at position from a state that was read shortly before. It assumes that only the servers named in position have committed transactions since.
 func stateAt(before, position string) (string, error) {
 	earlier, err := gtid.ParseTriples(before)
 	if err != nil {
-		return "", fmt.Errorf("read the donor's history: %w", err)
+		return "", fmt.Errorf("parse the donor's binlog state: %w", err)
 	}
 	last, err := gtid.ParseTriples(position)
 	if err != nil {
-		return "", fmt.Errorf("read the copy's position: %w", err)
+		return "", fmt.Errorf("parse the clone's position: %w", err)
 	}
 	var out []string
 	for _, t := range earlier {
@@ -85,13 +84,13 @@ func stateAt(before, position string) (string, error) {
 	return strings.Join(out, ","), nil
 }
 
-// furthest is the later one of two positions in one history, domain by domain.
-func furthest(a, b string) (string, error) {
+// maxPosition returns, for each domain, the later of two positions in the same history.
+func maxPosition(a, b string) (string, error) {
 	last := map[uint32]gtid.Triple{}
 	for _, text := range []string{a, b} {
 		list, err := gtid.ParseTriples(text)
 		if err != nil {
-			return "", fmt.Errorf("read the copy's position: %w", err)
+			return "", fmt.Errorf("parse the clone's position: %w", err)
 		}
 		for _, t := range list {
 			if t.Seq > last[t.Domain].Seq {
@@ -106,33 +105,32 @@ func furthest(a, b string) (string, error) {
 	return strings.Join(out, ","), nil
 }
 
-// fetchMySQL lets the own server copy the donor's. The statement runs on after its client has gone, so the one of an agent that died is
-// ended first.
+// fetchMySQL runs CLONE INSTANCE on the local server. That statement outlives its client, so one left by a crashed agent is canceled first.
 func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
-	if err := c.endClones(ctx); err != nil {
+	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
 	err := c.cfg.DB.Session(ctx, func(conn *dba.Conn) error {
 		return conn.Exec(ctx, "SET GLOBAL clone_valid_donor_list="+value.String(src.addr()),
 			"CLONE INSTANCE FROM "+value.String(c.cfg.User)+"@"+value.String(src.Host)+":"+strconv.FormatUint(uint64(src.Port), 10)+
-				" IDENTIFIED BY "+value.String(c.cfg.Password)+" DATA DIRECTORY="+value.String(c.beside(rec.Dir)))
+				" IDENTIFIED BY "+value.String(c.cfg.Password)+" DATA DIRECTORY="+value.String(c.siblingPath(rec.Dir)))
 	})
 	if err != nil && ctx.Err() != nil {
-		return errors.Join(hidden(err, c.cfg.Password), c.endClones(context.WithoutCancel(ctx)))
+		return errors.Join(redactPassword(err, c.cfg.Password), c.cancelServerClone(context.WithoutCancel(ctx)))
 	}
-	return hidden(err, c.cfg.Password)
+	return redactPassword(err, c.cfg.Password)
 }
 
-// hidden takes the password out of an error that shows a statement.
-func hidden(err error, password string) error {
+// redactPassword removes the password from an error that quotes a statement.
+func redactPassword(err error, password string) error {
 	if err == nil || password == "" || !strings.Contains(err.Error(), password) {
 		return err
 	}
 	return errors.New(strings.ReplaceAll(err.Error(), password, "***"))
 }
 
-// fetchMariaDB takes what the donor's agent sends, and makes a data directory of it.
-func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at standing, err error) {
+// fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data directory.
+func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at backupPosition, err error) {
 	unpack, err := c.cfg.Server.Binary().Tool("mbstream")
 	if err != nil {
 		return at, err
@@ -141,17 +139,17 @@ func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at s
 	if err != nil {
 		return at, err
 	}
-	before, err := c.ask(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
+	before, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
 	if err != nil {
-		return at, fmt.Errorf("ask %s for its history: %w", src.Alias, err)
+		return at, fmt.Errorf("query the binlog state of donor %s: %w", src.Alias, err)
 	}
-	dir := c.beside(rec.Dir)
+	dir := c.siblingPath(rec.Dir)
 	if err := os.Mkdir(dir, 0o750); err != nil {
-		return at, fmt.Errorf("make the directory of the copy: %w", err)
+		return at, fmt.Errorf("create the clone directory: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, unpack, "-x", "-C", dir)
-	said := &tail{}
-	cmd.Stdout, cmd.Stderr = said, said
+	output := &tailBuffer{}
+	cmd.Stdout, cmd.Stderr = output, output
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return at, fmt.Errorf("run %s: %w", unpack, err)
@@ -161,17 +159,17 @@ func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at s
 	}
 	err = src.Fetch(ctx, in)
 	err = errors.Join(err, in.Close())
-	if waited := cmd.Wait(); err == nil && waited != nil {
-		err = fmt.Errorf("%s: %w: %s", unpack, waited, said)
+	if waitErr := cmd.Wait(); err == nil && waitErr != nil {
+		err = fmt.Errorf("%s: %w: %s", unpack, waitErr, output)
 	}
 	if err != nil {
 		return at, fmt.Errorf("receive the data of %s: %w", src.Alias, err)
 	}
-	said = &tail{}
+	output = &tailBuffer{}
 	cmd = exec.CommandContext(ctx, prepare, "--no-defaults", "--prepare", "--target-dir="+dir)
-	cmd.Stdout, cmd.Stderr = said, said
-	if err := cmd.Run(); err != nil || !strings.Contains(said.String(), wellDone) {
-		return at, fmt.Errorf("prepare the data of %s: %w: %s", src.Alias, err, said)
+	cmd.Stdout, cmd.Stderr = output, output
+	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
+		return at, fmt.Errorf("prepare the data of %s: %w: %s", src.Alias, err, output)
 	}
 	if err := c.cfg.Server.RollBackPrepared(ctx, dir, dir+".tmp"); err != nil {
 		return at, fmt.Errorf("prepare the data of %s: %w", src.Alias, err)
@@ -185,8 +183,7 @@ func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at s
 
 func backupTool(b mysqld.Binary) (string, error) { return b.Tool("mariadb-backup", "mariabackup") }
 
-// readPosition reads where a backup of MariaDB is: the third column of a file, after the binary log's name and offset. The name of the
-// file depends on the release. A server that has never logged anything has no position.
+// readPosition returns the GTID position of a MariaDB backup. It is the third column of the binlog info file, after the binlog name and offset. The file name depends on the release. The position is empty if the server has never logged a transaction.
 func readPosition(dir string) (string, error) {
 	for _, name := range []string{"xtrabackup_binlog_info", "mariadb_backup_binlog_info"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
@@ -194,7 +191,7 @@ func readPosition(dir string) (string, error) {
 			continue
 		}
 		if err != nil {
-			return "", fmt.Errorf("read the copy's position: %w", err)
+			return "", fmt.Errorf("read the clone's position: %w", err)
 		}
 		columns := strings.Split(strings.TrimSpace(string(b)), "\t")
 		if len(columns) < 3 {
@@ -202,29 +199,29 @@ func readPosition(dir string) (string, error) {
 		}
 		return strings.TrimSpace(columns[2]), nil
 	}
-	return "", errors.New("the copy does not say its position: it was not made by a server with a binary log")
+	return "", errors.New("the clone has no GTID position: binary logging is disabled on the donor")
 }
 
 // Donor sends physical copies of a MariaDB server, one at a time.
 type Donor struct {
 	Server *mysqld.Server
-	// User and Password are the dba's.
+	// User and Password are the DBA credentials.
 	User, Password string
 	// Dir is for temporary files.
 	Dir string
-	one chan struct{}
+	sem chan struct{}
 }
 
-// NewDonor makes a Donor.
+// NewDonor creates a Donor.
 func NewDonor(server *mysqld.Server, user, password, dir string) *Donor {
-	return &Donor{Server: server, User: user, Password: password, Dir: dir, one: make(chan struct{}, 1)}
+	return &Donor{Server: server, User: user, Password: password, Dir: dir, sem: make(chan struct{}, 1)}
 }
 
-// Send writes a copy of the server as it is at the end, in the form that mbstream reads. It fails with ErrBusy while another is sent.
+// Send writes a backup in mbstream format that is consistent as of the end of the call. It returns ErrBusy while another backup is being sent.
 func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	select {
-	case d.one <- struct{}{}:
-		defer func() { <-d.one }()
+	case d.sem <- struct{}{}:
+		defer func() { <-d.sem }()
 	default:
 		return ErrBusy
 	}
@@ -234,36 +231,36 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	}
 	tmp := filepath.Join(d.Dir, "sending")
 	if err := os.RemoveAll(tmp); err != nil {
-		return fmt.Errorf("remove the remains of an earlier copy: %w", err)
+		return fmt.Errorf("remove files left by an earlier backup: %w", err)
 	}
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
-		return fmt.Errorf("make a directory for the copy: %w", err)
+		return fmt.Errorf("create the backup directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
 	options := filepath.Join(tmp, "options.cnf")
 	quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(d.Password)
 	text := "[mariadb-backup]\nuser=" + d.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() + "\ndatadir=" + d.Server.DataDir() + "\n"
 	if err := os.WriteFile(options, []byte(text), 0o600); err != nil {
-		return fmt.Errorf("write the copy's options: %w", err)
+		return fmt.Errorf("write the backup option file: %w", err)
 	}
-	said := &tail{}
+	output := &tailBuffer{}
 	cmd := exec.CommandContext(ctx, tool, "--defaults-file="+options, "--backup", "--stream=xbstream", "--target-dir="+filepath.Join(tmp, "backup"))
-	cmd.Stdout, cmd.Stderr = to, said
-	if err := cmd.Run(); err != nil || !strings.Contains(said.String(), wellDone) {
-		return fmt.Errorf("copy the server's data: %w: %s", err, said)
+	cmd.Stdout, cmd.Stderr = to, output
+	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
+		return fmt.Errorf("back up the server: %w: %s", err, output)
 	}
 	return nil
 }
 
-// tail keeps the end of what is written to it.
-type tail struct{ b []byte }
+// tailBuffer keeps the last maxToolOutput bytes written to it.
+type tailBuffer struct{ b []byte }
 
-func (t *tail) Write(b []byte) (int, error) {
+func (t *tailBuffer) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
-	if n := len(t.b) - maxComplaint; n > 0 {
+	if n := len(t.b) - maxToolOutput; n > 0 {
 		t.b = append(t.b[:0], t.b[n:]...)
 	}
 	return len(b), nil
 }
 
-func (t *tail) String() string { return string(bytes.TrimSpace(t.b)) }
+func (t *tailBuffer) String() string { return string(bytes.TrimSpace(t.b)) }

@@ -12,90 +12,86 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Install lets a copy that is ready take the place of the server's data. It returns when that is recorded; Advance does it. With discard
-// nobody is asked any more whether these may go.
+// Install records that a ready clone is to replace the server's data. Advance performs the swap. If discard is true, Config.Release is skipped.
 func (c *Cloner) Install(id string, discard bool) error {
-	c.begin.Lock()
-	defer c.begin.Unlock()
-	if !c.same(id) {
+	c.opMu.Lock()
+	defer c.opMu.Unlock()
+	if !c.hasID(id) {
 		return ErrNotReady
 	}
-	switch c.now() {
+	switch c.currentPhase() {
 	case ready:
-		return c.change(func(r *record) { r.Phase, r.Discard = swapping, discard })
+		return c.updateRecord(func(r *record) { r.Phase, r.Discard = swapping, discard })
 	case swapping, adopting, joining, done:
 		return nil
 	}
 	return ErrNotReady
 }
 
-// Pending says that the server must not be started, or not be used, before Advance and Adopt have been called.
+// Pending reports whether Advance and Adopt must be called before the server is started or used.
 func (c *Cloner) Pending() bool {
-	switch c.now() {
+	switch c.currentPhase() {
 	case swapping, adopting, reverting:
 		return true
 	}
 	return false
 }
 
-// Replacing says that the server's own data are still there, and Advance is to end the server and put them aside.
+// Replacing reports whether an install is recorded but the old data is still in place, so that Advance will stop the server and move it.
 func (c *Cloner) Replacing() bool {
 	r := c.current()
-	return r.Phase == swapping && exists(c.cfg.Server.DataDir()) && exists(c.beside(r.Dir))
+	return r.Phase == swapping && exists(c.cfg.Server.DataDir()) && exists(c.siblingPath(r.Dir))
 }
 
-// Withdraw gives a copy up that has been told to take the place of the server's data and has not touched them. One that has is
-// finished: then there is no way but forward.
+// Withdraw cancels an install that has not touched the server's data yet. Once the swap has started it must be completed, and Withdraw returns an error.
 func (c *Cloner) Withdraw() error {
 	if c.Replacing() {
-		return c.keepOwn("the tablet has become its shard's primary")
+		return c.failAndRemove("the tablet has become its shard's primary")
 	}
-	return errors.New("the server's data are being replaced, and the tablet is to reign: wait until it follows another primary")
+	return errors.New("cannot promote this tablet while a clone is replacing its data; wait until it replicates from another primary")
 }
 
-// keepOwn gives up a copy that has not touched the server's data. It fails the copy first: nothing may come of one that is removed in part.
-func (c *Cloner) keepOwn(why string) error {
-	if err := c.change(func(r *record) { r.Phase, r.Error = failed, why }); err != nil {
+// failAndRemove aborts a clone that has not touched the server's data. It records the failure first, so that a partly removed clone is never installed.
+func (c *Cloner) failAndRemove(reason string) error {
+	if err := c.updateRecord(func(r *record) { r.Phase, r.Error = failed, reason }); err != nil {
 		return err
 	}
 	return c.removeCopies()
 }
 
-// Advance brings the directories of a copy that is being put in place, or taken back, into order, with the server stopped. The
-// server must be started afterwards. It is called again after it was broken off anywhere. changed says whether the server has other data now.
+// Advance stops the server and renames the directories for a pending install or rollback. The caller must start the server afterward. It can be retried after an interruption at any point. changed reports whether the server's data was replaced.
 func (c *Cloner) Advance(ctx context.Context) (changed bool, err error) {
-	switch c.now() {
+	switch c.currentPhase() {
 	case swapping:
 		switch err := c.swap(ctx); {
-		case errors.Is(err, ErrKept):
+		case errors.Is(err, ErrMustKeepData):
 			c.cfg.Log.Warn("clone_refused", "id", c.current().ID, "error", err)
-			return false, c.keepOwn(err.Error())
+			return false, c.failAndRemove(err.Error())
 		case err != nil:
-			return false, fmt.Errorf("put the copy in the place of the server's data: %w", err)
+			return false, fmt.Errorf("replace the server's data with the clone: %w", err)
 		}
 		c.cfg.Log.Info("clone_installed", "id", c.current().ID)
-		return true, c.change(func(r *record) { r.Phase = adopting })
+		return true, c.updateRecord(func(r *record) { r.Phase = adopting })
 	case reverting:
 		if err := c.revert(ctx); err != nil {
-			return false, fmt.Errorf("put the server's old data back: %w", err)
+			return false, fmt.Errorf("restore the server's old data: %w", err)
 		}
 		c.cfg.Log.Warn("clone_taken_back", "id", c.current().ID, "error", c.current().Error)
-		return true, c.change(func(r *record) { r.Phase = failed })
+		return true, c.updateRecord(func(r *record) { r.Phase = failed })
 	}
 	return false, nil
 }
 
-// swap renames: the data aside, then the copy into their place. The copy's directory is there until the last rename. The data go only after
-// the server has ended and they were released: until then it may take what nobody else has.
+// swap renames the data directory to its backup name and then moves the clone into its place. The clone's directory exists until the last rename. Config.Release is called only after the server has stopped, because a running server could still commit errant transactions.
 func (c *Cloner) swap(ctx context.Context) error {
-	data, old, fresh := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+besideOld, c.beside(c.current().Dir)
+	data, old, fresh := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+oldDataSuffix, c.siblingPath(c.current().Dir)
 	if !exists(fresh) {
 		if !exists(data) {
-			return errors.New("both the data and the copy are missing")
+			return errors.New("both the data directory and the clone are missing")
 		}
 		return nil
 	}
-	if err := c.endServer(ctx); err != nil {
+	if err := c.stopServer(ctx); err != nil {
 		return err
 	}
 	if exists(data) {
@@ -104,7 +100,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 				return err
 			}
 		}
-		// What an earlier copy left aside is of no use any more: these data have run since.
+		// Data retained by an earlier clone is obsolete, because the server has since run on the current data.
 		if err := c.remove(old); err != nil {
 			return err
 		}
@@ -118,66 +114,63 @@ func (c *Cloner) swap(ctx context.Context) error {
 	if err := c.rename(fresh, data); err != nil {
 		return err
 	}
-	return durable.FlushDir(c.beside(""))
+	return durable.SyncDir(c.siblingPath(""))
 }
 
-func (c *Cloner) endServer(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, stopTime)
+func (c *Cloner) stopServer(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	_, err := c.cfg.Server.Stop(ctx)
 	return err
 }
 
-// revert renames back: as long as old data are aside, or if there were none, those in place are the copy.
+// revert undoes the swap. The data directory holds the clone as long as the old directory exists, or if there was no old data.
 func (c *Cloner) revert(ctx context.Context) error {
-	data, old, alone := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+besideOld, c.current().Alone
-	if alone || exists(old) {
-		if err := c.endServer(ctx); err != nil {
+	data, old, noOldData := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+oldDataSuffix, c.current().NoOldData
+	if noOldData || exists(old) {
+		if err := c.stopServer(ctx); err != nil {
 			return err
 		}
 		if err := c.remove(data); err != nil {
 			return err
 		}
 	}
-	if !alone && exists(old) {
+	if !noOldData && exists(old) {
 		if err := c.rename(old, data); err != nil {
 			return err
 		}
 	}
-	return durable.FlushDir(c.beside(""))
+	return durable.SyncDir(c.siblingPath(""))
 }
 
-// StartFailed notes that the server did not start on the copy. After some attempts it gets its old data back; if there were none it has none again,
-// and another copy can begin.
+// StartFailed records that the server failed to start on the clone. After maxStarts failures the old data is restored. If there was no old data, the clone is removed so that another can start.
 func (c *Cloner) StartFailed(cause error) error {
-	if c.now() != adopting || errors.Is(cause, context.Canceled) { // it is the agent that ended
+	if c.currentPhase() != adopting || errors.Is(cause, context.Canceled) { // the agent is shutting down
 		return nil
 	}
-	return c.change(func(r *record) {
+	return c.updateRecord(func(r *record) {
 		r.Starts++
 		r.Error = cause.Error()
 		if r.Starts < maxStarts {
 			return
 		}
-		r.Phase, r.Alone = reverting, !exists(c.cfg.Server.DataDir()+besideOld)
-		then := "got its old data back"
-		if r.Alone {
-			then = "had no data before, so that the copy was removed"
+		r.Phase, r.NoOldData = reverting, !exists(c.cfg.Server.DataDir()+oldDataSuffix)
+		outcome := "its old data was restored"
+		if r.NoOldData {
+			outcome = "the clone was removed (there was no old data to restore)"
 		}
-		r.Error = fmt.Sprintf("the server did not start on the copy %d times, and %s: %v", r.Starts, then, cause)
+		r.Error = fmt.Sprintf("the server failed to start on the clone %d times, so %s: %v", r.Starts, outcome, cause)
 	})
 }
 
-// locate corrects where a copy of a MariaDB server is said to be. The backup asks a replica what its applier has finished, which can be
-// one transaction less than what is committed and so in the copy; the copy's own table of positions was committed with the data. Of a
-// primary that table is old, and the backup is right. It may be repeated.
-func (c *Cloner) locate(ctx context.Context, fl *flavor.Flavor) error {
+// correctPosition corrects the recorded position of a MariaDB clone. On a replica donor, the backup reports the applier's position, which can be one transaction behind the committed data. The clone's gtid_slave_pos table is exact, because it commits with the data. On a primary donor that table is stale and the backup is right. The later position is therefore used. It is idempotent.
+func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 	res, err := c.cfg.DB.Query(ctx, fl.AppliedQuery())
 	if err != nil {
 		return err
 	}
 	r := c.current()
-	position, err := furthest(r.Position, res.Text(0, 0))
+	position, err := maxPosition(r.Position, res.Text(0, 0))
 	if err != nil || position == r.Position {
 		return err
 	}
@@ -186,47 +179,45 @@ func (c *Cloner) locate(ctx context.Context, fl *flavor.Flavor) error {
 		return err
 	}
 	c.cfg.Log.Info("clone_located", "id", r.ID, "said", r.Position, "is", position)
-	return c.change(func(r *record) { r.Position, r.State = position, state })
+	return c.updateRecord(func(r *record) { r.Position, r.State = position, state })
 }
 
-// Adopt tells a server that was started on a copy where it is in its shard's history, and lets it forget whom the donor replicated
-// from. It does nothing unless the server was just put on a copy.
+// Adopt sets the GTID position of a server that was started on a clone, and clears the replication source inherited from the donor. It does nothing unless a clone was just installed.
 func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
-	if c.now() != adopting {
+	if c.currentPhase() != adopting {
 		return nil
 	}
 	if fl.IsMariaDB() {
-		if err := c.locate(ctx, fl); err != nil {
-			return fmt.Errorf("find out where the copy is: %w", err)
+		if err := c.correctPosition(ctx, fl); err != nil {
+			return fmt.Errorf("determine the clone's position: %w", err)
 		}
 	}
-	if err := c.cfg.DB.Exec(ctx, fl.AdoptCopy(c.current().Position, c.current().State)...); err != nil {
-		return fmt.Errorf("tell the server where its new data are: %w", err)
+	if err := c.cfg.DB.Exec(ctx, fl.InitFromClone(c.current().Position, c.current().State)...); err != nil {
+		return fmt.Errorf("set the server's position after the clone: %w", err)
 	}
-	return c.change(func(r *record) { r.Phase, r.Error = joining, "" })
+	return c.updateRecord(func(r *record) { r.Phase, r.Error = joining, "" })
 }
 
-// Joining says that the server runs on a copy and has not been seen to replicate.
-func (c *Cloner) Joining() bool { return c.now() == joining }
+// Joining reports whether the server runs on a clone and has not been seen replicating yet.
+func (c *Cloner) Joining() bool { return c.currentPhase() == joining }
 
-// Joined gives up the old data, because the server replicates on the copy. Removing them takes as long as the disk pleases, for which nobody
-// waits; what is left of them by an agent's end the next one removes.
+// Joined discards the old data once the server replicates on the clone. Deletion can be slow, so it runs in the background. A restarted agent removes any remainder.
 func (c *Cloner) Joined() error {
-	c.begin.Lock() // another copy may take over from this one
-	defer c.begin.Unlock()
-	if c.now() != joining {
+	c.opMu.Lock() // a new clone may supersede this one
+	defer c.opMu.Unlock()
+	if c.currentPhase() != joining {
 		return nil
 	}
-	old, gone := c.cfg.Server.DataDir()+besideOld, c.beside(replaced)
+	old, gone := c.cfg.Server.DataDir()+oldDataSuffix, c.siblingPath(discardedDir)
 	if exists(old) {
 		if err := c.remove(gone); err != nil {
-			return fmt.Errorf("remove what an earlier copy has replaced: %w", err)
+			return fmt.Errorf("remove the data replaced by an earlier clone: %w", err)
 		}
 		if err := c.rename(old, gone); err != nil {
-			return fmt.Errorf("put the server's old data away: %w", err)
+			return fmt.Errorf("rename the server's old data for deletion: %w", err)
 		}
 	}
-	if err := c.change(func(r *record) { r.Phase = done }); err != nil {
+	if err := c.updateRecord(func(r *record) { r.Phase = done }); err != nil {
 		return err
 	}
 	c.cfg.Log.Info("clone_done", "id", c.current().ID)
@@ -234,28 +225,28 @@ func (c *Cloner) Joined() error {
 	return nil
 }
 
-// removeReplaced removes in the background what a copy has replaced.
+// removeReplaced deletes the discarded data directory in the background.
 func (c *Cloner) removeReplaced() {
-	dir := c.beside(replaced)
+	dir := c.siblingPath(discardedDir)
 	if !exists(dir) {
 		return
 	}
 	go func() {
 		if err := os.RemoveAll(dir); err != nil {
-			c.cfg.Log.Warn("what a copy has replaced could not be removed", "dir", dir, "error", err)
+			c.cfg.Log.Warn("failed to remove the data replaced by a clone", "dir", dir, "error", err)
 		}
 	}()
 }
 
 func (c *Cloner) rename(from, to string) error {
-	if err := c.touch(); err != nil {
+	if err := c.checkFailpoint(); err != nil {
 		return err
 	}
 	return os.Rename(from, to)
 }
 
 func (c *Cloner) remove(dir string) error {
-	if err := c.touch(); err != nil {
+	if err := c.checkFailpoint(); err != nil {
 		return err
 	}
 	return os.RemoveAll(dir)
@@ -266,15 +257,15 @@ func exists(path string) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// flushTree writes all of the file system that has the directory to the disk: the tools that made its files flushed none.
+// flushTree syncs the file system that contains dir, because the backup tools do not fsync their files.
 func flushTree(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {
-		return fmt.Errorf("flush the copy: %w", err)
+		return fmt.Errorf("sync the clone to disk: %w", err)
 	}
 	defer d.Close()
 	if err := unix.Syncfs(int(d.Fd())); err != nil {
-		return fmt.Errorf("flush the copy: %w", err)
+		return fmt.Errorf("sync the clone to disk: %w", err)
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ func must(t *testing.T, db *sql.DB, statements ...string) {
 	}
 }
 
-func until(t *testing.T, what string, ok func() bool) {
+func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -58,8 +58,7 @@ func rows(db *sql.DB, query string) int {
 	return n
 }
 
-// waitingReplica is a replica that has transactions prepared which wait for their turn: the one before them waits for a row that
-// somebody holds. Of five rows it has the first.
+// waitingReplica returns a replica whose parallel appliers have prepared transactions that wait to commit in order. The transaction before them is blocked on a row lock. Only the first of five rows is committed.
 func waitingReplica(t *testing.T) *servers.Server {
 	t.Helper()
 	primary := servers.StartWith(t, servers.MariaDB, servers.Options{ServerID: 1})
@@ -67,7 +66,7 @@ func waitingReplica(t *testing.T) *servers.Server {
 	p, r := root(t, primary.Addr), root(t, replica.Addr)
 	must(t, p, "CREATE DATABASE k", "CREATE TABLE k.t (id INT PRIMARY KEY)", "INSERT INTO k.t VALUES (1)")
 	must(t, r, fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT=%d, MASTER_USER='root', MASTER_USE_GTID=slave_pos", primary.Port), "START SLAVE")
-	until(t, "the first row", func() bool { return rows(r, "SELECT COUNT(*) FROM k.t") == 1 })
+	waitFor(t, "the first row", func() bool { return rows(r, "SELECT COUNT(*) FROM k.t") == 1 })
 	holder, err := r.Conn(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -76,7 +75,7 @@ func waitingReplica(t *testing.T) *servers.Server {
 	if _, err := holder.ExecContext(t.Context(), "SET SESSION sql_log_bin=0; BEGIN; INSERT INTO k.t VALUES (2)"); err != nil {
 		t.Fatal(err)
 	}
-	// What the primary commits together a replica applies together, in the order of the commits.
+	// A replica applies the transactions of one group commit in parallel and commits them in order.
 	must(t, p, "SET GLOBAL binlog_commit_wait_count=4", "SET GLOBAL binlog_commit_wait_usec=60000000")
 	failed := make(chan error, 4)
 	for id := 2; id <= 5; id++ {
@@ -84,7 +83,7 @@ func waitingReplica(t *testing.T) *servers.Server {
 			_, err := p.Exec(fmt.Sprintf("INSERT INTO k.t VALUES (%d)", id))
 			failed <- err
 		}()
-		until(t, "a commit that waits for others", func() bool {
+		waitFor(t, "a commit that waits for others", func() bool {
 			return id == 5 || rows(p, "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT%' AND state='Commit'") == id-1
 		})
 	}
@@ -96,18 +95,18 @@ func waitingReplica(t *testing.T) *servers.Server {
 	return replica
 }
 
-// TestPreparedOnDonor copies a replica that has transactions prepared: the copy has what was committed, starts, and says where it is.
+// TestPreparedOnDonor clones a replica that has prepared transactions. The clone must start, contain only the committed data and report the right position.
 func TestPreparedOnDonor(t *testing.T) {
 	replica := waitingReplica(t)
 	r := root(t, replica.Addr)
-	until(t, "transactions that wait for their turn", func() bool {
+	waitFor(t, "transactions that wait for their turn", func() bool {
 		return rows(r, "SELECT COUNT(*) FROM information_schema.processlist WHERE state='Waiting for prior transaction to commit'") > 0
 	})
-	b := newBed(t)
+	b := newFixture(t)
 	donor := NewDonor(replica.Server, "root", "", t.TempDir())
 	cfg := Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}), Log: slog.New(slog.DiscardHandler),
-		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error { b.asked++; return nil },
+		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error { b.releaseCalls++; return nil },
 	}
 	t.Cleanup(cfg.DB.Close)
 	if err := os.MkdirAll(filepath.Join(b.dir, "server"), 0o750); err != nil {
@@ -123,7 +122,7 @@ func TestPreparedOnDonor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		until(t, "the copy", func() bool { return c.Status().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING })
+		waitFor(t, "the copy", func() bool { return c.Status().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING })
 		if err := c.Install(id, false); err != nil {
 			t.Fatalf("%v: %v", err, c.Status())
 		}
@@ -137,7 +136,7 @@ func TestPreparedOnDonor(t *testing.T) {
 		t.Fatal(err)
 	}
 	if log := b.srv.LogTail(1 << 20); strings.Contains(log, "prepared") {
-		t.Errorf("the server has something to decide: %s", log)
+		t.Errorf("the server found prepared transactions: %s", log)
 	}
 	if err := c.Adopt(t.Context(), b.srv.Binary().Flavor); err != nil {
 		t.Fatal(err)
@@ -149,10 +148,10 @@ func TestPreparedOnDonor(t *testing.T) {
 	if got := res.Text(0, 0) + " " + res.Text(0, 1) + " " + res.Text(0, 2); got != "1 1 0-1-3" {
 		t.Errorf("the copy has (rows, last, position) %s", got)
 	}
-	// It replicates from nobody. Another copy takes over, whose server's data are judged, and what the first has replaced goes before it comes in.
+	// The server is not replicating, so a second clone supersedes the first. It must call Release, and remove the data that the first clone replaced before its transfer starts.
 	b.put("data.old", "mine")
 	replace("y")
-	if b.asked != 1 || b.whose("data.old") != "" || !exists(b.srv.DataDir()+besideOld) || c.now() != adopting {
-		t.Errorf("asked %d times, %s, aside are the data of %q", b.asked, c.now(), b.whose("data.old"))
+	if b.releaseCalls != 1 || b.marker("data.old") != "" || !exists(b.srv.DataDir()+oldDataSuffix) || c.currentPhase() != adopting {
+		t.Errorf("%d Release calls, phase %s, old data %q", b.releaseCalls, c.currentPhase(), b.marker("data.old"))
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// checkAfter is how long a connection may have been idle before it is asked whether it still lives.
-const checkAfter = 200 * time.Millisecond
+// pingAfterIdle is the idle time after which a connection is pinged before reuse.
+const pingAfterIdle = 200 * time.Millisecond
 
-// Conn is one connection to the server, for one goroutine.
+// Conn is one connection to the server. It is not safe for concurrent use.
 type Conn struct {
 	c            *client.Conn
 	dialed, used time.Time
@@ -22,7 +22,7 @@ type Conn struct {
 func (d *DB) dial(ctx context.Context) (*Conn, error) {
 	dialed := time.Now()
 	c, err := client.Dial(ctx, client.Config{
-		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: d.cfg.Password, ConnectTimeout: dialTime,
+		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: d.cfg.Password, ConnectTimeout: dialTimeout,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", d.cfg.Addr, d.cfg.User, err)
@@ -32,22 +32,22 @@ func (d *DB) dial(ctx context.Context) (*Conn, error) {
 
 func (c *Conn) close() { _ = c.c.Close() }
 
-// fresh says whether the connection may be used: recently used, or it answers a ping.
-func (c *Conn) fresh(ctx context.Context) bool {
-	return time.Since(c.used) < checkAfter || c.c.Ping(ctx) == nil
+// usable reports whether the connection was used recently or responds to a ping.
+func (c *Conn) usable(ctx context.Context) bool {
+	return time.Since(c.used) < pingAfterIdle || c.c.Ping(ctx) == nil
 }
 
-// ID is the server's number of the connection, for KILL.
+// ID returns the server's connection ID, as used by KILL.
 func (c *Conn) ID() uint32 { return c.c.ConnectionID() }
 
-// Version is the server's version as it greeted.
+// Version returns the server version from the handshake.
 func (c *Conn) Version() string { return c.c.ServerVersion() }
 
 // Exec runs statements one after the other and stops at the first error.
 func (c *Conn) Exec(ctx context.Context, statements ...string) error {
 	for _, s := range statements {
 		if _, err := c.c.Exec(ctx, s); err != nil {
-			return describe(s, err)
+			return statementError(s, err)
 		}
 	}
 	return nil
@@ -57,7 +57,7 @@ func (c *Conn) Exec(ctx context.Context, statements ...string) error {
 func (c *Conn) Query(ctx context.Context, statement string, limit int) (*Result, error) {
 	rows, err := c.c.Query(ctx, statement)
 	if err != nil {
-		return nil, describe(statement, err)
+		return nil, statementError(statement, err)
 	}
 	r := &Result{}
 	for _, col := range rows.Columns() {
@@ -73,7 +73,7 @@ func (c *Conn) Query(ctx context.Context, statement string, limit int) (*Result,
 	ok := rows.OK()
 	r.Affected, r.InsertID = ok.Affected, ok.InsertID
 	if err := rows.Close(); err != nil {
-		return nil, describe(statement, err)
+		return nil, statementError(statement, err)
 	}
 	return r, nil
 }
@@ -89,11 +89,11 @@ func copyRow(values [][]byte) []*string {
 	return row
 }
 
-func describe(statement string, err error) error {
-	return fmt.Errorf("%s: %w", brief(statement), err)
+func statementError(statement string, err error) error {
+	return fmt.Errorf("%s: %w", abbreviate(statement), err)
 }
 
-// Errno is the server's error number, 0 if the error is not one of the server's.
+// Errno returns the MySQL error number of err, or 0 if err is not a server error.
 func Errno(err error) uint16 {
 	var e *wire.MySQLError
 	if errors.As(err, &e) {

@@ -1,8 +1,6 @@
-// Package dba is the agent's way into its server: a few lasting connections as the administrator, over the local socket
-// where there is one. They are kept open, so that the agent still gets in when a server takes no more connections.
+// Package dba provides the agent's pool of administrative connections, over the local socket if there is one. The connections stay open, so the agent keeps access to a server that has reached max_connections.
 //
-// It knows nothing about what the statements mean, keeps no session state between two calls, and gives up a connection
-// rather than use it again in doubt.
+// Pooled connections carry no session state between calls. A connection in an uncertain state is closed and not reused.
 package dba
 
 import (
@@ -14,19 +12,18 @@ import (
 )
 
 const (
-	// maxConns bounds the connections to the server: status reading, one operation, one statement that blocks (a SET
-	// read_only behind a commit) and what must get past it, a heartbeat, and three more.
+	// maxConns limits the pool size. It allows for status polling, one operation, one blocked statement (SET read_only behind a commit), a connection to unblock it, a heartbeat and three spares.
 	maxConns = 8
-	// dialTime bounds connect and login, which take 0.3 ms on a healthy server.
-	dialTime = 5 * time.Second
+	// dialTimeout bounds connect and login, which take 0.3 ms on a healthy server.
+	dialTimeout = 5 * time.Second
 	// MaxRows bounds every result unless a caller sets a lower limit.
 	MaxRows = 10000
 )
 
-// errRightsMissing is the servers' error for a statement that needs a global right.
-const errRightsMissing = 1227
+// errSpecificAccessDenied is ER_SPECIFIC_ACCESS_DENIED_ERROR: the statement requires a global privilege.
+const errSpecificAccessDenied = 1227
 
-// Config says where the server is and who logs in.
+// Config holds the server's address and the login credentials.
 type Config struct {
 	// Network is "unix" or "tcp", Addr a path or host:port.
 	Network, Addr  string
@@ -41,7 +38,7 @@ type Column struct {
 	Charset uint16
 }
 
-// Result is what a statement answered. A nil value is NULL.
+// Result is the result of a statement. A nil value is NULL.
 type Result struct {
 	Columns   []Column
 	Rows      [][]*string
@@ -61,7 +58,7 @@ func (r *Result) Map(i int) map[string]string {
 	return m
 }
 
-// Text returns the value at a row and column; "" for NULL and for places outside.
+// Text returns the value at a row and column, or "" if it is NULL or out of range.
 func (r *Result) Text(row, col int) string {
 	if row >= len(r.Rows) || col >= len(r.Rows[row]) || r.Rows[row][col] == nil {
 		return ""
@@ -86,19 +83,19 @@ type DB struct {
 	mu     sync.Mutex
 	idle   []*Conn // the most recently used last
 	closed bool
-	// forgotten is when Forget was called last.
-	forgotten time.Time
+	// resetAt is the time of the last call to Reset.
+	resetAt time.Time
 }
 
-// Open makes the pool. It does not connect.
+// Open creates the pool. It does not connect.
 func Open(cfg Config) *DB {
 	return &DB{cfg: cfg, slots: make(chan struct{}, maxConns)}
 }
 
-// ErrClosed says that the pool was closed.
-var ErrClosed = errors.New("the connections to the server were closed")
+// ErrClosed is returned after the pool has been closed.
+var ErrClosed = errors.New("the connection pool is closed")
 
-// Close closes idle connections; those in use are closed when they are given back.
+// Close closes idle connections. Connections in use are closed when they are returned.
 func (d *DB) Close() {
 	d.mu.Lock()
 	idle := d.idle
@@ -109,12 +106,11 @@ func (d *DB) Close() {
 	}
 }
 
-// Forget closes idle connections, and those in use when they are given back, so that the next call connects anew: after the server was restarted, or
-// a setting was changed that sessions keep.
-func (d *DB) Forget() {
+// Reset closes idle connections now, and connections in use when they are returned, so that later calls reconnect. Call it after a server restart, or after changing a setting that sessions inherit at login.
+func (d *DB) Reset() {
 	d.mu.Lock()
 	idle := d.idle
-	d.idle, d.forgotten = nil, time.Now()
+	d.idle, d.resetAt = nil, time.Now()
 	d.mu.Unlock()
 	for _, c := range idle {
 		c.close()
@@ -123,25 +119,25 @@ func (d *DB) Forget() {
 
 // Exec runs statements one after the other on one connection and stops at the first error.
 func (d *DB) Exec(ctx context.Context, statements ...string) error {
-	return d.with(ctx, func(c *Conn) error { return c.Exec(ctx, statements...) })
+	return d.withConn(ctx, func(c *Conn) error { return c.Exec(ctx, statements...) })
 }
 
 // Query runs a statement and returns at most MaxRows rows.
 func (d *DB) Query(ctx context.Context, statement string) (*Result, error) {
 	var r *Result
-	err := d.with(ctx, func(c *Conn) (err error) {
+	err := d.withConn(ctx, func(c *Conn) (err error) {
 		r, err = c.Query(ctx, statement, MaxRows)
 		return err
 	})
 	return r, err
 }
 
-// Session runs f on a connection of its own, which is closed afterwards: for whatever sets session variables.
+// Session runs f on a dedicated connection that is closed afterward. Use it for work that sets session variables.
 func (d *DB) Session(ctx context.Context, f func(*Conn) error) error {
-	if err := d.take(ctx); err != nil {
+	if err := d.acquire(ctx); err != nil {
 		return err
 	}
-	defer d.give()
+	defer d.release()
 	c, err := d.dial(ctx)
 	if err != nil {
 		return err
@@ -150,7 +146,7 @@ func (d *DB) Session(ctx context.Context, f func(*Conn) error) error {
 	return f(c)
 }
 
-func (d *DB) take(ctx context.Context) error {
+func (d *DB) acquire(ctx context.Context) error {
 	select {
 	case d.slots <- struct{}{}:
 		return nil
@@ -159,22 +155,21 @@ func (d *DB) take(ctx context.Context) error {
 	}
 }
 
-func (d *DB) give() { <-d.slots }
+func (d *DB) release() { <-d.slots }
 
-// with runs f on a pooled connection. A connection that broke while idle (the server was restarted) is replaced once,
-// because nothing of the statement can have run on it; any other failure is the caller's.
-func (d *DB) with(ctx context.Context, f func(*Conn) error) error {
-	if err := d.take(ctx); err != nil {
+// withConn runs f on a pooled connection. A connection that broke while idle, as after a server restart, is replaced before any statement is sent. Other failures are returned without a retry.
+func (d *DB) withConn(ctx context.Context, f func(*Conn) error) error {
+	if err := d.acquire(ctx); err != nil {
 		return err
 	}
-	defer d.give()
+	defer d.release()
 	c, err := d.get(ctx)
 	if err != nil {
 		return err
 	}
 	err = f(c)
-	// A connection keeps the rights of its login: one made between CREATE USER and GRANT would lack them for ever.
-	if n := Errno(err); err == nil || (n != 0 && n != errRightsMissing) {
+	// A connection keeps the privileges it had at login, so one opened between CREATE USER and GRANT must not be reused.
+	if n := Errno(err); err == nil || (n != 0 && n != errSpecificAccessDenied) {
 		d.put(c)
 		return err
 	}
@@ -198,7 +193,7 @@ func (d *DB) get(ctx context.Context) (*Conn, error) {
 		c := d.idle[n-1]
 		d.idle = d.idle[:n-1]
 		d.mu.Unlock()
-		if c.fresh(ctx) {
+		if c.usable(ctx) {
 			return c, nil
 		}
 		c.close()
@@ -208,7 +203,7 @@ func (d *DB) get(ctx context.Context) (*Conn, error) {
 func (d *DB) put(c *Conn) {
 	c.used = time.Now()
 	d.mu.Lock()
-	if d.closed || c.dialed.Before(d.forgotten) {
+	if d.closed || c.dialed.Before(d.resetAt) {
 		d.mu.Unlock()
 		c.close()
 		return
@@ -217,7 +212,7 @@ func (d *DB) put(c *Conn) {
 	d.mu.Unlock()
 }
 
-// As is the same way in for another user.
+// As returns the pool's configuration with different credentials.
 func (d *DB) As(user, password string) Config {
 	c := d.cfg
 	c.User, c.Password = user, password

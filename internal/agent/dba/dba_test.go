@@ -23,9 +23,9 @@ func TestDB(t *testing.T) {
 		if m := r.Map(0); len(m) != 2 || m["name"] != "a" || r.Rows[0][1] != nil || r.Text(0, 0) != "a" || r.Text(5, 5) != "" {
 			t.Errorf("got %v", m)
 		}
-		connectionsAreKept(t, db)
-		sessionsAreNot(t, db)
-		survivesKill(t, db)
+		checkConnectionReuse(t, db)
+		checkSessionIsolation(t, db)
+		checkRecoveryAfterKill(t, db)
 		err = db.Exec(ctx, "CREATE USER u IDENTIFIED BY 'secret' nonsense")
 		if dba.Errno(err) != 1064 || strings.Contains(strings.SplitN(err.Error(), ":", 2)[0], "secret") {
 			t.Errorf("the error must have its number and no password: %v", err)
@@ -33,7 +33,7 @@ func TestDB(t *testing.T) {
 		short, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 		defer cancel()
 		if err := db.Exec(short, "SELECT SLEEP(30)"); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a statement outlived its time: %v", err)
+			t.Errorf("a statement outlived its deadline: %v", err)
 		}
 		db.Close()
 		if _, err := db.Query(ctx, "SELECT 1"); !errors.Is(err, dba.ErrClosed) {
@@ -51,20 +51,20 @@ func id(t *testing.T, db *dba.DB) string {
 	return r.Text(0, 0)
 }
 
-func connectionsAreKept(t *testing.T, db *dba.DB) {
+func checkConnectionReuse(t *testing.T, db *dba.DB) {
 	t.Helper()
 	if a, b := id(t, db), id(t, db); a != b {
-		t.Errorf("connection %s was not used again, but %s", a, b)
+		t.Errorf("connection %s was not reused, got %s", a, b)
 	}
 	if err := db.Exec(t.Context(), "SELEC 1"); err == nil {
 		t.Error("nonsense was accepted")
 	}
 	if a, b := id(t, db), id(t, db); a != b {
-		t.Error("an error of the server must not cost the connection")
+		t.Error("a server error must not close the connection")
 	}
 }
 
-func sessionsAreNot(t *testing.T, db *dba.DB) {
+func checkSessionIsolation(t *testing.T, db *dba.DB) {
 	t.Helper()
 	err := db.Session(t.Context(), func(c *dba.Conn) error { return c.Exec(t.Context(), "SET SESSION sql_log_bin = 0") })
 	if err != nil {
@@ -78,8 +78,8 @@ func sessionsAreNot(t *testing.T, db *dba.DB) {
 	}
 }
 
-// survivesKill ends the pooled connection behind the pool's back, as a restart of the server does.
-func survivesKill(t *testing.T, db *dba.DB) {
+// checkRecoveryAfterKill kills the pooled connection on the server side, as a restart does.
+func checkRecoveryAfterKill(t *testing.T, db *dba.DB) {
 	t.Helper()
 	victim := id(t, db)
 	err := db.Session(t.Context(), func(c *dba.Conn) error { return c.Exec(t.Context(), "KILL "+victim) })
@@ -95,7 +95,7 @@ func survivesKill(t *testing.T, db *dba.DB) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the pool does not get over a dead connection: %v", err)
+			t.Fatalf("the pool did not recover from a dead connection: %v", err)
 		}
 		<-tick.C
 	}

@@ -6,8 +6,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Message is the result as the agent's API has it.
-func (r *Result) Message() *tabletv1.ExecuteSqlResponse {
+// ToProto converts the result to its API representation.
+func (r *Result) ToProto() *tabletv1.ExecuteSqlResponse {
 	out := &tabletv1.ExecuteSqlResponse{AffectedRows: &r.Affected, InsertId: &r.InsertID, Truncated: &r.Truncated}
 	for _, c := range r.Columns {
 		out.Columns = append(out.Columns, &tabletv1.Column{

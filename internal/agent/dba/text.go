@@ -2,11 +2,11 @@ package dba
 
 import "strings"
 
-// briefLength is how much of a statement error messages show.
-const briefLength = 60
+// maxStatementLength is how much of a statement error messages show.
+const maxStatementLength = 60
 
-// brief is the beginning of a statement for messages, without the passwords that follow certain words.
-func brief(statement string) string {
+// abbreviate shortens a statement for error messages. It drops everything from IDENTIFIED or PASSWORD onward to hide passwords.
+func abbreviate(statement string) string {
 	s := strings.Join(strings.Fields(statement), " ")
 	upper := strings.ToUpper(s)
 	for _, w := range [...]string{"IDENTIFIED", "PASSWORD"} {
@@ -14,8 +14,8 @@ func brief(statement string) string {
 			s, upper = s[:i]+"...", upper[:i]
 		}
 	}
-	if len(s) > briefLength {
-		s = s[:briefLength] + "..."
+	if len(s) > maxStatementLength {
+		s = s[:maxStatementLength] + "..."
 	}
 	return s
 }

@@ -1,6 +1,3 @@
-// Package duty says what an agent has to do with its server, by the topology and by what the agent remembers.
-//
-// It asks no server and reads no clock, and who reigns it only reads off the shard's record.
 package duty
 
 import (
@@ -14,78 +11,77 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// Task is what the agent has to do with its server.
-type Task int
+// Role is the role that the agent must give its server.
+type Role int
 
-// The tasks.
+// The server roles.
 const (
-	// Hold means: touch nothing, the knowledge is missing or another has the word.
-	Hold Task = iota
-	// Fence means: keep closed to writes; there is nobody to replicate from.
-	Fence
-	// Reign means: be the writable primary.
-	Reign
-	// Follow means: be a read-only replica.
-	Follow
+	// RoleUnknown leaves the server untouched, because the shard record has not been read or is older than a term the agent has seen.
+	RoleUnknown Role = iota
+	// RoleFenced keeps the server fenced, because it has no source to replicate from.
+	RoleFenced
+	// RolePrimary makes the server the writable primary.
+	RolePrimary
+	// RoleReplica makes the server a read-only replica.
+	RoleReplica
 )
 
-// Duty is a task with its particulars.
-type Duty struct {
-	Task Task
-	Why  string
-	Term uint64
-	// Primary is the alias of who reigns.
+// DesiredState is a server's role together with its settings.
+type DesiredState struct {
+	Role   Role
+	Reason string
+	Term   uint64
+	// Primary is the alias of the shard's primary.
 	Primary string
-	// Host and Port are the primary's server, with Follow.
+	// Host and Port are the replication source. They apply to RoleReplica.
 	Host string
 	Port uint32
-	// Acks says whether this replica acknowledges commits, with Follow.
+	// Acks is true if the server sends semi-sync ACKs. It applies to RoleReplica.
 	Acks bool
-	// SemiSync says whether commits wait for an acknowledgement, with Reign; Never that nobody wants that.
-	SemiSync, Never bool
-	// Closed says that applications are kept out, with Reign: the shard does not serve.
-	Closed bool
-	// Aside says that the source is not the primary, with Follow.
-	Aside bool
+	// SemiSync is true if commits must wait for an ACK. DurabilityNone is true if the keyspace's policy disables semi-sync altogether. Both apply to RolePrimary.
+	SemiSync, DurabilityNone bool
+	// LockAppAccount is true if the shard is not serving, so that applications must be locked out. It applies to RolePrimary.
+	LockAppAccount bool
+	// TemporarySource is true if the source is not the shard's primary. It applies to RoleReplica.
+	TemporarySource bool
 }
 
-// Decide reads the duty of a tablet off the topology. It is pure: the same view gives the same duty.
-func Decide(alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s memory.State) Duty {
+// ComputeDesiredState derives a tablet's desired state from the topology and the agent's persistent state. It is a pure function.
+func ComputeDesiredState(alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s memory.State) DesiredState {
 	if view == nil {
-		return Duty{Task: Hold, Why: "the topology has not been read yet"}
+		return DesiredState{Role: RoleUnknown, Reason: "the topology has not been read yet"}
 	}
 	shard := view.Shard
 	if shard.GetTerm() == 0 || shard.GetPrimary() == "" {
-		return Duty{Task: Fence, Why: "the shard has no primary yet", Term: s.Term}
+		return DesiredState{Role: RoleFenced, Reason: "the shard has no primary yet", Term: s.Term}
 	}
-	d := Duty{Term: shard.GetTerm(), Primary: shard.GetPrimary()}
+	d := DesiredState{Term: shard.GetTerm(), Primary: shard.GetPrimary()}
 	if d.Term < s.Term {
-		d.Why = fmt.Sprintf("the shard's record is of term %d, and term %d was announced", d.Term, s.Term)
+		d.Reason = fmt.Sprintf("the shard record is in term %d, but this tablet has already seen term %d", d.Term, s.Term)
 		return d
 	}
 	if d.Primary == alias {
 		if s.Demoted(d.Term) {
-			d.Task, d.Why = Fence, fmt.Sprintf("the reign of term %d was ended by a demotion", d.Term)
+			d.Role, d.Reason = RoleFenced, fmt.Sprintf("the primary of term %d was demoted", d.Term)
 			return d
 		}
-		d.Task, d.SemiSync = Reign, durability.SemiSync(keyspace, view.Tablets, alias)
-		d.Never, d.Closed = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE, Idle(shard)
+		d.Role, d.SemiSync = RolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
+		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE, IsNonServing(shard)
 		return d
 	}
 	source, ok := view.Tablets[d.Primary]
 	if !ok || source.GetHost() == "" || source.GetMysqlPort() == 0 {
-		d.Task, d.Why = Fence, fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
+		d.Role, d.Reason = RoleFenced, fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
 		return d
 	}
-	d.Task, d.Host, d.Port = Follow, source.GetHost(), source.GetMysqlPort()
+	d.Role, d.Host, d.Port = RoleReplica, source.GetHost(), source.GetMysqlPort()
 	d.Acks = slices.Contains(durability.Ackers(keyspace, view.Tablets, d.Primary), alias)
 	return d
 }
 
-// Detour is a source that a replica was told to follow instead of its shard's primary: what that one lacks can be fetched there, or it
-// reigns next.
-type Detour struct {
-	// Until is when it ends: who told so may be dead.
+// TempSource is a source that a replica uses instead of the shard's primary during a reparent. It either has transactions that the replica lacks or is about to become primary.
+type TempSource struct {
+	// Until is the expiry time, which guards against a crash of the requesting control node.
 	Until  time.Time
 	Term   uint64
 	Source string
@@ -94,24 +90,24 @@ type Detour struct {
 	Acks   bool
 }
 
-// By returns the duty with the source of the detour, if that is still of its term and leads elsewhere.
-func (d Duty) By(way *Detour, now time.Time) Duty {
-	if way == nil || d.Task != Follow || way.Term != d.Term || way.Source == d.Primary || now.After(way.Until) {
+// WithTempSource returns d with its source replaced. It returns d unchanged unless d is a replica and source is unexpired, belongs to the same term and is not the primary.
+func (d DesiredState) WithTempSource(source *TempSource, now time.Time) DesiredState {
+	if source == nil || d.Role != RoleReplica || source.Term != d.Term || source.Source == d.Primary || now.After(source.Until) {
 		return d
 	}
-	d.Host, d.Port, d.Acks, d.Aside = way.Host, way.Port, way.Acks, true
+	d.Host, d.Port, d.Acks, d.TemporarySource = source.Host, source.Port, source.Acks, true
 	return d
 }
 
-// Idle says whether a shard does not serve. Records of old releases that do not say it are of shards that do.
-func Idle(shard *topov1.Shard) bool {
+// IsNonServing reports whether a shard is not serving. Records from old releases lack the field and count as serving.
+func IsNonServing(shard *topov1.Shard) bool {
 	return shard != nil && shard.Serving != nil && !shard.GetServing()
 }
 
-// Says is the duty in words.
-func (d Duty) Says() string {
-	if d.Task == Reign {
-		return "it is to reign itself"
+// Describe returns a human-readable explanation of the desired state.
+func (d DesiredState) Describe() string {
+	if d.Role == RolePrimary {
+		return "it is the designated primary"
 	}
-	return d.Why
+	return d.Reason
 }

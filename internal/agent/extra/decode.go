@@ -19,28 +19,28 @@ import (
 )
 
 const (
-	// maxArgument bounds a set of transactions on a command line; the kernel's limit for one argument is 128 KiB.
+	// maxArgument limits the length of a GTID set on a command line. The kernel's limit for one argument is 128 KiB.
 	maxArgument = 100 << 10
-	// maxPrefix is how much of a line is looked at.
+	// maxPrefix is how many bytes of each output line are parsed.
 	maxPrefix = 512
-	// maxComplaint is how much of what the tool complains about is kept.
-	maxComplaint = 2 << 10
+	// maxStderrBytes is how much of the tool's error output is kept.
+	maxStderrBytes = 2 << 10
 )
 
-// write decodes the transactions into a new file, on the disk when it returns.
-func (l Logs) write(ctx context.Context, found Found, path string) (*count, error) {
+// write decodes the transactions into a new file and syncs it to disk.
+func (l Binlogs) write(ctx context.Context, found Found, path string) (*decodeStats, error) {
 	args := []string{"--no-defaults", "--verbose"}
 	if found.set.Empty() {
-		for i, p := range found.parts {
+		for i, p := range found.segments {
 			raw := fmt.Sprintf("%s.raw%d", path, i)
 			defer os.Remove(raw)
-			if err := p.cut(raw); err != nil {
+			if err := p.extract(raw); err != nil {
 				return nil, err
 			}
 			args = append(args, raw)
 		}
 	} else {
-		set, err := argument(found.set)
+		set, err := gtidSetArg(found.set)
 		if err != nil {
 			return nil, err
 		}
@@ -52,7 +52,7 @@ func (l Logs) write(ctx context.Context, found Found, path string) (*count, erro
 	}
 	c, err := l.decode(ctx, args, out)
 	if err == nil {
-		err = found.complete(c)
+		err = found.checkComplete(c)
 	}
 	if err == nil {
 		err = out.Sync()
@@ -60,13 +60,13 @@ func (l Logs) write(ctx context.Context, found Found, path string) (*count, erro
 	return c, errors.Join(err, out.Close())
 }
 
-// without are the transactions in MySQL's logs that are not in a set.
-func (l Logs) without(ctx context.Context, set gtid.Set, files []string) (gtid.Set, error) {
-	text, err := argument(set)
+// gtidsNotIn returns the GTIDs in the given MySQL binlogs that are not in set.
+func (l Binlogs) gtidsNotIn(ctx context.Context, set gtid.Set, files []string) (gtid.Set, error) {
+	text, err := gtidSetArg(set)
 	if err != nil {
 		return gtid.Set{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, decodeTime)
+	ctx, cancel := context.WithTimeout(ctx, decodeTimeout)
 	defer cancel()
 	c, err := l.decode(ctx, append([]string{"--no-defaults", "--exclude-gtids=" + text}, files...), io.Discard)
 	if err != nil {
@@ -75,22 +75,22 @@ func (l Logs) without(ctx context.Context, set gtid.Set, files []string) (gtid.S
 	return c.set()
 }
 
-// argument is a set as an argument of the tool.
-func argument(set gtid.Set) (string, error) {
+// gtidSetArg formats a GTID set as an argument for mysqlbinlog.
+func gtidSetArg(set gtid.Set) (string, error) {
 	text := set.String()
 	if len(text) > maxArgument {
-		return "", fmt.Errorf("the set of transactions takes %d bytes, more than %d: save what matters by mysqlbinlog", len(text), maxArgument)
+		return "", fmt.Errorf("the GTID set is %d bytes long, over the limit of %d; save the transactions manually with mysqlbinlog", len(text), maxArgument)
 	}
 	return text, nil
 }
 
-// decode runs the tool and writes down what it prints, line by line as it comes.
-func (l Logs) decode(ctx context.Context, args []string, out io.Writer) (*count, error) {
+// decode runs the binlog tool and streams its output to out.
+func (l Binlogs) decode(ctx context.Context, args []string, out io.Writer) (*decodeStats, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, l.Tool, args...)
-	var complaint bytes.Buffer
-	cmd.Stderr = &limited{&complaint, maxComplaint}
+	var stderr bytes.Buffer
+	cmd.Stderr = &limitedWriter{&stderr, maxStderrBytes}
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, fmt.Errorf("run %s: %w", l.Tool, err)
@@ -98,21 +98,21 @@ func (l Logs) decode(ctx context.Context, args []string, out io.Writer) (*count,
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("run %s: %w", l.Tool, err)
 	}
-	c := newCount()
+	c := newDecodeStats()
 	err = c.copy(out, pipe)
 	if err != nil {
 		cancel()
 	}
-	if waited := cmd.Wait(); err == nil && waited != nil {
-		err = fmt.Errorf("%s: %w: %s", l.Tool, waited, bytes.TrimSpace(complaint.Bytes()))
+	if waitErr := cmd.Wait(); err == nil && waitErr != nil {
+		err = fmt.Errorf("%s: %w: %s", l.Tool, waitErr, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return c, err
 }
 
-// complete compares what was written with what was to be written.
-func (f Found) complete(c *count) error {
+// checkComplete verifies that every expected transaction appeared in the output.
+func (f Found) checkComplete(c *decodeStats) error {
 	if f.set.Empty() {
-		for _, name := range f.names() {
+		for _, name := range f.mariaDBGTIDs() {
 			if !c.seen[name] {
 				return fmt.Errorf("the transaction %s was not decoded", name)
 			}
@@ -129,8 +129,8 @@ func (f Found) complete(c *count) error {
 	return nil
 }
 
-// cut makes a binary log of the parts of another.
-func (p part) cut(path string) (err error) {
+// extract writes a binlog file that contains only the header and the selected transactions.
+func (p segment) extract(path string) (err error) {
 	in, err := os.Open(p.file)
 	if err != nil {
 		return err
@@ -152,51 +152,51 @@ func (p part) cut(path string) (err error) {
 	return nil
 }
 
-// limited takes the first bytes and swallows the rest.
-type limited struct {
-	to   *bytes.Buffer
-	most int
+// limitedWriter keeps the first limit bytes and discards the rest.
+type limitedWriter struct {
+	to    *bytes.Buffer
+	limit int
 }
 
-func (l *limited) Write(b []byte) (int, error) {
-	l.to.Write(b[:min(len(b), max(0, l.most-l.to.Len()))])
+func (l *limitedWriter) Write(b []byte) (int, error) {
+	l.to.Write(b[:min(len(b), max(0, l.limit-l.to.Len()))])
 	return len(b), nil
 }
 
-// count is what the tool's text says of itself.
-type count struct {
+// decodeStats holds the size, GTIDs and row counts parsed from the tool's output.
+type decodeStats struct {
 	bytes  int64
 	seen   map[string]bool
 	tables map[string]*tabletv1.ExtraTable
 }
 
-func newCount() *count {
-	return &count{seen: map[string]bool{}, tables: map[string]*tabletv1.ExtraTable{}}
+func newDecodeStats() *decodeStats {
+	return &decodeStats{seen: map[string]bool{}, tables: map[string]*tabletv1.ExtraTable{}}
 }
 
-// set is MySQL's transactions that were seen.
-func (c *count) set() (seen gtid.Set, err error) {
+// set returns the MySQL GTIDs seen in the output.
+func (c *decodeStats) set() (seen gtid.Set, err error) {
 	for name := range c.seen {
 		one, err := gtid.ParseSet(name)
 		if err != nil {
-			return seen, fmt.Errorf("read what was decoded: %w", err)
+			return seen, fmt.Errorf("parse a decoded GTID: %w", err)
 		}
 		seen = seen.Union(one)
 	}
 	return seen, nil
 }
 
-func (c *count) copy(to io.Writer, from io.Reader) error {
+func (c *decodeStats) copy(to io.Writer, from io.Reader) error {
 	in, out := bufio.NewReaderSize(from, 64<<10), bufio.NewWriter(to)
-	begins := true // of a line; long lines come in pieces
+	atLineStart := true // long lines arrive in several pieces
 	for {
 		piece, err := in.ReadSlice('\n')
-		if begins {
-			c.line(piece[:min(len(piece), maxPrefix)])
+		if atLineStart {
+			c.parseLine(piece[:min(len(piece), maxPrefix)])
 		}
-		begins = err == nil
-		if c.bytes += int64(len(piece)); c.bytes > maxFile {
-			return fmt.Errorf("they take more than %d bytes: a person has to look at them", int64(maxFile))
+		atLineStart = err == nil
+		if c.bytes += int64(len(piece)); c.bytes > maxFileBytes {
+			return fmt.Errorf("the decoded transactions exceed %d bytes; inspect them manually", int64(maxFileBytes))
 		}
 		if _, err := out.Write(piece); err != nil {
 			return err
@@ -210,8 +210,8 @@ func (c *count) copy(to io.Writer, from io.Reader) error {
 	}
 }
 
-// line notes the names of transactions, as MySQL's tool sets them and MariaDB's prints them, and the rows that both print.
-func (c *count) line(b []byte) {
+// parseLine records the GTID or row change on one output line. mysqlbinlog prints GTIDs as SET GTID_NEXT statements, and mariadb-binlog prints them in comments.
+func (c *decodeStats) parseLine(b []byte) {
 	if rest, ok := bytes.CutPrefix(b, []byte("SET @@SESSION.GTID_NEXT= '")); ok {
 		if name, _, ok := bytes.Cut(rest, []byte("'")); ok && string(name) != "AUTOMATIC" {
 			c.seen[string(name)] = true
@@ -240,7 +240,7 @@ func (c *count) line(b []byte) {
 // maxTables bounds the tables that are counted one by one.
 const maxTables = 1000
 
-func (c *count) table(name string) *tabletv1.ExtraTable {
+func (c *decodeStats) table(name string) *tabletv1.ExtraTable {
 	if len(c.tables) >= maxTables && c.tables[name] == nil {
 		name = "others"
 	}
@@ -252,7 +252,7 @@ func (c *count) table(name string) *tabletv1.ExtraTable {
 	return t
 }
 
-func (c *count) list() []*tabletv1.ExtraTable {
+func (c *decodeStats) list() []*tabletv1.ExtraTable {
 	var out []*tabletv1.ExtraTable
 	for _, name := range slices.Sorted(maps.Keys(c.tables)) {
 		out = append(out, c.tables[name])

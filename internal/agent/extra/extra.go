@@ -1,8 +1,6 @@
-// Package extra keeps what only one server has: transactions that its shard's primary lacks are found in the server's binary logs and
-// written to a file that people can read and a server can run, before anybody rewinds or replaces the server's data.
+// Package errant finds and saves errant transactions, which exist on a server but not on its shard's primary. Before the server's data is rewound or replaced, they are decoded from its binlogs into an SQL file that an operator can read and replay.
 //
-// It changes nothing on a server, applies nothing anywhere, and never deletes what it has saved. It says so when transactions
-// are no longer in the binary logs, and a file counts only once it is on the disk and names every transaction that it was made for.
+// The package never modifies a server and never deletes a saved file. It reports transactions that have been purged from the binlogs. A file counts as saved only when it is synced to disk and contains every expected GTID.
 package extra
 
 import (
@@ -28,72 +26,70 @@ import (
 )
 
 const (
-	// maxFile bounds one file of saved transactions, in bytes. A former primary has at most as many unacknowledged commits as it had
-	// clients; what is larger was written by somebody on purpose, and a person has to look.
-	maxFile = 1 << 30
+	// maxFileBytes limits the size of one saved file. A former primary has at most one unacknowledged commit per client, so a larger file indicates deliberate writes that an operator must review.
+	maxFileBytes = 1 << 30
 	// maxListed bounds a list of files.
 	maxListed = 100
-	// Piece is how much of a file is read at once, in bytes.
-	Piece = 1 << 20
-	// decodeTime bounds the reading of the binary logs.
-	decodeTime = 10 * time.Minute
+	// ReadChunkSize is how much of a file is read at once, in bytes.
+	ReadChunkSize = 1 << 20
+	// decodeTimeout bounds the reading of the binary logs.
+	decodeTimeout = 10 * time.Minute
 )
 
-// ErrNotFound says that there is no such file.
-var ErrNotFound = errors.New("no such file of saved transactions")
+// ErrNotFound means that the saved file does not exist.
+var ErrNotFound = errors.New("errant transaction file not found")
 
-// Store is the directory of the saved files. Its methods may be called at the same time, but not Save and Settle beside one another.
+// Store is the directory of saved files. It is safe for concurrent use, except that calls to Save and SaveTruncated must be serialized.
 type Store struct {
 	dir string
-	// free is how many bytes the disk has left.
+	// free returns the free disk space in bytes.
 	free func() (int64, error)
 
 	mu sync.Mutex
-	// seen is what the last look at the directory found, failed why it found nothing.
-	seen   Summary
-	failed error
+	// summary and summaryErr cache the result of the last directory listing.
+	summary    Summary
+	summaryErr error
 }
 
-// Summary says how many files there are and how the newest is named; "" if there is none.
+// Summary holds the number of saved files and the name of the newest, or "" if there is none.
 type Summary struct {
 	Files  int
 	Newest string
 }
 
-// Open is the store below a tablet's directory, with a first look at it. It creates nothing, and removes what an agent that died has left unfinished.
+// Open returns the store in a tablet's directory and lists its files. It creates nothing. It removes incomplete binlog copies left by a crashed agent.
 func Open(dir string) *Store {
 	s := &Store{dir: filepath.Join(dir, "extra")}
 	s.free = func() (int64, error) { return freeBytes(s.dir) }
-	s.tidy()
-	_, _ = s.Names() // an error is what Summary says then
+	s.removeIncomplete()
+	_, _ = s.Names() // Summary reports any error
 	return s
 }
 
-// Summary is what the last look at the directory found: the first, Save, Files and Names look. It does not wait for the disk.
+// Summary returns the cached result of the last listing by Open, Save, Files or Names. It does no disk I/O.
 func (s *Store) Summary() (Summary, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.seen, s.failed
+	return s.summary, s.summaryErr
 }
 
-func (s *Store) note(names []string, err error) {
+func (s *Store) cacheSummary(names []string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.seen, s.failed = Summary{Files: len(names)}, err
+	s.summary, s.summaryErr = Summary{Files: len(names)}, err
 	if len(names) > 0 {
-		s.seen.Newest = names[0]
+		s.summary.Newest = names[0]
 	}
 }
 
-// Why says for which reason transactions are saved.
-type Why struct {
+// Cause records in which term and for what reason transactions are saved.
+type Cause struct {
 	Term   uint64
 	Reason string
 }
 
-// Save writes the transactions that were found to a file, unless they are in one already. What the binary logs no longer have is
-// left out: see Found.Unsaved.
-func (s *Store) Save(ctx context.Context, logs Logs, found Found, why Why) (*tabletv1.ExtraFile, error) {
+// Save writes the found transactions to a file, unless a file already holds them. Transactions purged from the binlogs are omitted; see Found.Unsaved.
+func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause) (*tabletv1.ExtraFile, error) {
 	if found.Saveable() == "" {
 		return nil, errors.New("there is nothing to save")
 	}
@@ -101,11 +97,11 @@ func (s *Store) Save(ctx context.Context, logs Logs, found Found, why Why) (*tab
 		return f, err
 	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of saved transactions: %w", err)
+		return nil, fmt.Errorf("create the errant transaction directory: %w", err)
 	}
 	now := time.Now().UTC()
-	name := fmt.Sprintf("%s-term%d", now.Format("20060102T150405.000000"), why.Term)
-	ctx, cancel := context.WithTimeout(ctx, decodeTime)
+	name := fmt.Sprintf("%s-term%d", now.Format("20060102T150405.000000"), cause.Term)
+	ctx, cancel := context.WithTimeout(ctx, decodeTimeout)
 	defer cancel()
 	path := s.path(name, ".sql")
 	count, err := logs.write(ctx, found, path)
@@ -113,29 +109,29 @@ func (s *Store) Save(ctx context.Context, logs Logs, found Found, why Why) (*tab
 		return nil, errors.Join(fmt.Errorf("save the transactions %s: %w", found.Saveable(), err), remove(path))
 	}
 	f := &tabletv1.ExtraFile{
-		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &why.Reason, Term: &why.Term, Gtids: proto.String(found.Saveable()),
+		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &cause.Reason, Term: &cause.Term, Gtids: proto.String(found.Saveable()),
 		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)), Tables: count.list(),
 	}
-	if err := s.describe(f); err != nil {
+	if err := s.writeMetadata(f); err != nil {
 		return f, err
 	}
-	_, _ = s.Names() // an error is what Summary says then
+	_, _ = s.Names() // Summary reports any error
 	return f, nil
 }
 
-// describe writes a file's description, by which the file counts.
-func (s *Store) describe(f *tabletv1.ExtraFile) error {
+// writeMetadata writes the JSON file that marks a saved file as complete.
+func (s *Store) writeMetadata(f *tabletv1.ExtraFile) error {
 	b, err := protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(f)
 	if err != nil {
-		return fmt.Errorf("describe saved transactions: %w", err)
+		return fmt.Errorf("encode errant transaction metadata: %w", err)
 	}
 	if err := durable.Write(s.path(f.GetName(), ".json"), b, 0o600); err != nil {
-		return fmt.Errorf("describe saved transactions: %w", err)
+		return fmt.Errorf("write errant transaction metadata: %w", err)
 	}
 	return nil
 }
 
-// Files are the saved files, the newest first, at most 100.
+// Files returns up to 100 saved files, newest first.
 func (s *Store) Files() ([]*tabletv1.ExtraFile, error) {
 	names, err := s.Names()
 	if err != nil {
@@ -149,16 +145,16 @@ func (s *Store) Files() ([]*tabletv1.ExtraFile, error) {
 		}
 		f := &tabletv1.ExtraFile{}
 		if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, f); err != nil {
-			return nil, fmt.Errorf("read the description of saved transactions %s: %w", name, err)
+			return nil, fmt.Errorf("parse the metadata of errant transaction file %s: %w", name, err)
 		}
 		out = append(out, f)
 	}
 	return out, nil
 }
 
-// Names are the names of the saved files, the newest first.
+// Names returns the names of the saved files, newest first.
 func (s *Store) Names() (names []string, err error) {
-	defer func() { s.note(names, err) }()
+	defer func() { s.cacheSummary(names, err) }()
 	entries, err := os.ReadDir(s.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("list saved transactions: %w", err)
@@ -173,7 +169,7 @@ func (s *Store) Names() (names []string, err error) {
 	return names, nil
 }
 
-// Has says whether the transactions are in a file.
+// Has reports whether a saved file holds exactly the given GTIDs.
 func (s *Store) Has(gtids string) (bool, error) {
 	f, err := s.find(gtids)
 	return f != nil, err
@@ -192,7 +188,7 @@ func (s *Store) find(gtids string) (*tabletv1.ExtraFile, error) {
 	return nil, nil
 }
 
-// Read returns up to Piece bytes of a file, none at its end.
+// Read returns up to ReadChunkSize bytes of a file from offset. The result is empty at the end of the file.
 func (s *Store) Read(name string, offset int64) ([]byte, error) {
 	if !validName(name) || offset < 0 {
 		return nil, fmt.Errorf("%q: %w", name, ErrNotFound)
@@ -205,7 +201,7 @@ func (s *Store) Read(name string, offset int64) ([]byte, error) {
 		return nil, fmt.Errorf("read saved transactions: %w", err)
 	}
 	defer f.Close()
-	buf := make([]byte, Piece)
+	buf := make([]byte, ReadChunkSize)
 	n, err := f.ReadAt(buf, offset)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("read saved transactions: %w", err)
@@ -215,7 +211,7 @@ func (s *Store) Read(name string, offset int64) ([]byte, error) {
 
 func (s *Store) path(name, suffix string) string { return filepath.Join(s.dir, name+suffix) }
 
-// namePattern is the form of the names that Save gives.
+// namePattern matches the file names that Save generates.
 const namePattern = `^[0-9]{8}T[0-9]{6}\.[0-9]{6}-term[0-9]+$`
 
 func validName(name string) bool {

@@ -15,35 +15,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// Logs are a server's binary logs on this machine.
-type Logs struct {
-	// Dir is the server's data directory, which has them.
+// Binlogs locates a local server's binlog files.
+type Binlogs struct {
+	// Dir is the server's data directory, which contains the binlogs.
 	Dir string
-	// Tool is the family's program that decodes them.
+	// Tool is the path of mysqlbinlog or mariadb-binlog.
 	Tool string
-	// End is where they are taken to end; the zero value is wherever they do.
-	End End
+	// End is where scanning stops. The zero value means the end of the last binlog.
+	End EndPosition
 }
 
-// End is a place between two transactions in a server's binary logs. What the server writes behind it does not count.
-type End struct {
-	// File is the name of a log without its directory, Size the bytes of it that count.
+// EndPosition is a transaction boundary in the binlogs. Events after it are ignored.
+type EndPosition struct {
+	// File is the base name of a binlog, and Size is the byte offset in it.
 	File string
 	Size int64
 }
 
-// Server is what a server has executed. Purged is of MySQL: what its binary logs no longer have.
+// Server holds a server's executed GTIDs. Purged is gtid_purged and applies only to MySQL.
 type Server struct {
 	Executed, Purged gtid.Position
 }
 
-// Primary is what a primary has. State is of MariaDB: the last transaction that each server has begun in the primary's history.
+// Primary holds a primary's executed GTIDs. State applies only to MariaDB: it is the last GTID of each originating server in the primary's history.
 type Primary struct {
 	Executed gtid.Position
 	State    []gtid.Triple
 }
 
-// has says whether a transaction is in the primary's history: a server gives its numbers in order.
+// has reports whether a MariaDB transaction is in the primary's history. It relies on each server assigning increasing sequence numbers.
 func (p Primary) has(t gtid.Triple) bool {
 	for _, s := range p.last() {
 		if s.Domain == t.Domain && s.Server == t.Server && s.Seq >= t.Seq {
@@ -53,44 +53,44 @@ func (p Primary) has(t gtid.Triple) bool {
 	return false
 }
 
-// last are MariaDB's last transactions of each server; a server may be there twice.
+// last returns the last MariaDB GTID of each server. A server may appear twice.
 func (p Primary) last() []gtid.Triple {
 	d, _ := p.Executed.Domains()
 	return append(slices.Clone([]gtid.Triple(d)), p.State...)
 }
 
-// Found are the transactions that a server has and its primary lacks.
+// Found holds the errant transactions found on a server.
 type Found struct {
-	// Unsaved are those that are in no binary log any more, as text.
+	// Unsaved describes the errant transactions that have been purged from the binlogs.
 	Unsaved string
 
-	set   gtid.Set // MySQL, without the unsaved ones
-	files []string // MySQL, those in which they may be
-	parts []part   // MariaDB
+	set      gtid.Set  // MySQL: errant GTIDs that are not purged
+	files    []string  // MySQL: binlogs that may contain them
+	segments []segment // MariaDB
 }
 
-// part is what is taken from one file of MariaDB.
-type part struct {
+// segment is the selection of transactions from one MariaDB binlog.
+type segment struct {
 	file string
-	head int64 // what stands before it describes the format
+	head int64 // end offset of the format description
 	list []binlog.Transaction
 }
 
-// Empty says that the primary has all.
+// Empty reports whether there are no errant transactions.
 func (f Found) Empty() bool { return f.Unsaved == "" && f.Saveable() == "" }
 
-// Saveable names the transactions that can be saved: a set, or a list of MariaDB's.
+// Saveable returns the GTIDs that can be saved, as a MySQL GTID set or a list of MariaDB GTIDs.
 func (f Found) Saveable() string {
 	if !f.set.Empty() {
 		return f.set.String()
 	}
-	return strings.Join(f.names(), ",")
+	return strings.Join(f.mariaDBGTIDs(), ",")
 }
 
-// names are those of MariaDB's transactions.
-func (f Found) names() []string {
+// mariaDBGTIDs returns the GTIDs of the MariaDB transactions.
+func (f Found) mariaDBGTIDs() []string {
 	var out []string
-	for _, p := range f.parts {
+	for _, p := range f.segments {
 		for _, t := range p.list {
 			out = append(out, t.GTID.String())
 		}
@@ -98,35 +98,35 @@ func (f Found) names() []string {
 	return out
 }
 
-// String names all of them.
+// String returns all errant GTIDs, including the purged ones.
 func (f Found) String() string {
 	return strings.Trim(f.Saveable()+","+f.Unsaved, ",")
 }
 
-// Find compares a server with its primary, whose position must have been read after the server's own.
-func (l Logs) Find(own Server, primary Primary) (Found, error) {
-	if own.Executed.Family() == gtid.MariaDB {
-		return l.findRuns(own, primary)
+// Find returns the server's errant transactions. The primary's position must have been read after the server's.
+func (l Binlogs) Find(local Server, primary Primary) (Found, error) {
+	if local.Executed.Flavor() == gtid.MariaDB {
+		return l.findMariaDB(local, primary)
 	}
-	diff, err := own.Executed.Subtract(primary.Executed)
+	diff, err := local.Executed.Subtract(primary.Executed)
 	if err != nil {
 		return Found{}, fmt.Errorf("compare the server with its primary: %w", err)
 	}
-	purged, _ := own.Purged.Set()
+	purged, _ := local.Purged.Set()
 	gone := diff.Set().Intersect(purged)
 	found := Found{Unsaved: gone.String(), set: diff.Set().Subtract(gone)}
 	if found.set.Empty() {
 		return found, nil
 	}
-	found.files, err = l.since(func(before gtid.Set) bool { return before.Intersect(found.set).Empty() })
+	found.files, err = l.filesSince(func(before gtid.Set) bool { return before.Intersect(found.set).Empty() })
 	if err == nil && found.files == nil {
-		err = fmt.Errorf("the binary logs in %s do not reach back to the transactions %s", l.Dir, found.set)
+		err = fmt.Errorf("the binlogs in %s no longer contain transactions %s", l.Dir, found.set)
 	}
 	return found, err
 }
 
-// since are MySQL's logs from the newest one on of which what had been logged before is as asked; nil if it is so of none.
-func (l Logs) since(ok func(before gtid.Set) bool) ([]string, error) {
+// filesSince returns the MySQL binlogs starting at the newest one whose Previous_gtids set satisfies ok. It returns nil if none does.
+func (l Binlogs) filesSince(ok func(before gtid.Set) bool) ([]string, error) {
 	files, err := l.files()
 	if err != nil {
 		return nil, err
@@ -143,13 +143,13 @@ func (l Logs) since(ok func(before gtid.Set) bool) ([]string, error) {
 	return nil, nil
 }
 
-// FindStopped compares with its primary a server that does not run, and so cannot say what it has: what stands in its logs counts.
-func (l Logs) FindStopped(ctx context.Context, primary Primary) (Found, error) {
-	if primary.Executed.Family() == gtid.MariaDB {
-		return l.findRuns(Server{}, primary)
+// FindStopped is like Find for a stopped server. It uses only the contents of the binlogs.
+func (l Binlogs) FindStopped(ctx context.Context, primary Primary) (Found, error) {
+	if primary.Executed.Flavor() == gtid.MariaDB {
+		return l.findMariaDB(Server{}, primary)
 	}
 	has, _ := primary.Executed.Set()
-	files, err := l.since(has.Contains)
+	files, err := l.filesSince(has.Contains)
 	if err != nil {
 		return Found{}, err
 	}
@@ -164,7 +164,7 @@ func (l Logs) FindStopped(ctx context.Context, primary Primary) (Found, error) {
 		}
 		found.Unsaved = head.Before.Subtract(has).String()
 	}
-	if found.set, err = l.without(ctx, has, files); err != nil {
+	if found.set, err = l.gtidsNotIn(ctx, has, files); err != nil {
 		return found, fmt.Errorf("compare the server's binary logs with its primary: %w", err)
 	}
 	if !found.set.Empty() {
@@ -173,9 +173,8 @@ func (l Logs) FindStopped(ctx context.Context, primary Primary) (Found, error) {
 	return found, nil
 }
 
-// findRuns looks at each transaction of MariaDB's binary logs, from the newest log back to one before which the primary has all. That the
-// primary has a transaction says nothing of those before it: a replica with one of its own may have gone on to replicate.
-func (l Logs) findRuns(own Server, primary Primary) (Found, error) {
+// findMariaDB checks every transaction, from the newest binlog back to one whose starting state the primary contains. It cannot stop at the first common transaction, because a replica may have continued to replicate after an errant one.
+func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 	files, err := l.files()
 	if err != nil {
 		return Found{}, err
@@ -190,34 +189,34 @@ func (l Logs) findRuns(own Server, primary Primary) (Found, error) {
 		if err != nil {
 			return found, err
 		}
-		if err := oneDomain(list); err != nil {
+		if err := checkSingleDomain(list); err != nil {
 			return found, err
 		}
 		if extra := slices.DeleteFunc(list, func(t binlog.Transaction) bool { return primary.has(t.GTID) }); len(extra) > 0 {
-			found.parts = append([]part{{file: files[i], head: head.End, list: extra}}, found.parts...)
+			found.segments = append([]segment{{file: files[i], head: head.End, list: extra}}, found.segments...)
 		}
 		if len(head.State) == 0 {
 			continue
 		}
-		lacking := slices.DeleteFunc(head.State, primary.has)
-		if len(lacking) == 0 {
+		missing := slices.DeleteFunc(head.State, primary.has)
+		if len(missing) == 0 {
 			return found, nil
 		}
 		if i == 0 {
-			found.Unsaved = andBefore(lacking)
+			found.Unsaved = describePurged(missing)
 			return found, nil
 		}
 	}
-	// The logs begin with nothing; then all that the server has must be in them, or common.
-	if len(found.parts) == 0 {
-		d, _ := own.Executed.Domains()
-		found.Unsaved = andBefore(slices.DeleteFunc(slices.Clone(d), primary.has))
+	// The binlogs start from an empty state, so every executed transaction must be in them or on the primary.
+	if len(found.segments) == 0 {
+		d, _ := local.Executed.Domains()
+		found.Unsaved = describePurged(slices.DeleteFunc(slices.Clone(d), primary.has))
 	}
 	return found, nil
 }
 
-// andBefore names the last transactions of what is in no log any more; "" if there is nothing.
-func andBefore(last []gtid.Triple) string {
+// describePurged describes purged transactions by their last GTIDs. It returns "" if there are none.
+func describePurged(last []gtid.Triple) string {
 	var out []string
 	for _, t := range last {
 		out = append(out, t.String()+" and before")
@@ -225,11 +224,11 @@ func andBefore(last []gtid.Triple) string {
 	return strings.Join(out, ", ")
 }
 
-// oneDomain refuses histories that have no single order.
-func oneDomain(list []binlog.Transaction) error {
+// checkSingleDomain rejects transactions from several GTID domains, because they have no total order.
+func checkSingleDomain(list []binlog.Transaction) error {
 	for _, t := range list {
 		if t.GTID.Domain != list[0].GTID.Domain {
-			return fmt.Errorf("the server's transactions are of the domains %d and %d, and Pelorus knows what to do with one: save what matters by mariadb-binlog",
+			return fmt.Errorf("the server has transactions in GTID domains %d and %d, but only one domain is supported; save them manually with mariadb-binlog",
 				list[0].GTID.Domain, t.GTID.Domain)
 		}
 	}
@@ -239,7 +238,7 @@ func oneDomain(list []binlog.Transaction) error {
 // indexFile lists the binary logs, the oldest first.
 const indexFile = "binlog.index"
 
-func (l Logs) files() ([]string, error) {
+func (l Binlogs) files() ([]string, error) {
 	b, err := os.ReadFile(filepath.Join(l.Dir, indexFile))
 	if err != nil {
 		return nil, fmt.Errorf("list the server's binary logs: %w", err)
@@ -258,13 +257,13 @@ func (l Logs) files() ([]string, error) {
 	}
 	last := slices.Index(out, filepath.Join(l.Dir, l.End.File))
 	if last < 0 {
-		return nil, fmt.Errorf("the server has no binary log %s any more", l.End.File)
+		return nil, fmt.Errorf("binlog %s no longer exists on the server", l.End.File)
 	}
 	return out[:last+1], nil
 }
 
-// transactions are those of a log, up to the end.
-func (l Logs) transactions(path string) ([]binlog.Transaction, error) {
+// transactions returns the transactions in a binlog, up to l.End.
+func (l Binlogs) transactions(path string) ([]binlog.Transaction, error) {
 	if filepath.Base(path) == l.End.File {
 		return readTransactions(path, 0, l.End.Size)
 	}
@@ -284,7 +283,7 @@ func readHead(path string) (binlog.Head, error) {
 	return head, nil
 }
 
-// readTransactions lists those of MariaDB that begin at from or later, as if the file had at most size bytes.
+// readTransactions lists the MariaDB transactions that start at or after offset from. It reads at most size bytes of the file.
 func readTransactions(path string, from, size int64) ([]binlog.Transaction, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -292,8 +291,8 @@ func readTransactions(path string, from, size int64) ([]binlog.Transaction, erro
 	}
 	defer f.Close()
 	list, err := binlog.Transactions(io.LimitReader(f, size), from)
-	if errors.Is(err, binlog.ErrFormat) { // as a full disk may leave it
-		return nil, fmt.Errorf("read %s: %w; keep a copy of that file, and give up what only this server has: pelorus tablet clone --force", path, err)
+	if errors.Is(err, binlog.ErrFormat) { // a full disk can corrupt the binlog
+		return nil, fmt.Errorf("read %s: %w; back up that file, then discard this server's errant transactions with \"pelorus tablet clone --force\"", path, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)

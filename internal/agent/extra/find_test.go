@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A binary log of MariaDB in a few words: "list 0-1-5; 0-1-6; 0-2-7" begins after 0-1-5 and has two transactions.
+// logFile builds a MariaDB binlog from a short description. "list 0-1-5; 0-1-6; 0-2-7" starts after 0-1-5 and has two transactions.
 func logFile(t *testing.T, text string) []byte {
 	t.Helper()
 	file := append([]byte("\xfebin"), event(15, 0, make([]byte, 5))...)
@@ -56,10 +56,10 @@ func parseTriples(t *testing.T, text string) []gtid.Triple {
 	return list
 }
 
-// logsOf writes binary logs with an index.
-func logsOf(t *testing.T, files ...string) Logs {
+// writeBinlogs writes binary logs with an index.
+func writeBinlogs(t *testing.T, files ...string) Binlogs {
 	t.Helper()
-	l := Logs{Dir: t.TempDir()}
+	l := Binlogs{Dir: t.TempDir()}
 	var index bytes.Buffer
 	for i, text := range files {
 		name := "binlog.00000" + string(rune('1'+i))
@@ -74,9 +74,9 @@ func logsOf(t *testing.T, files ...string) Logs {
 	return l
 }
 
-func position(t *testing.T, family gtid.Family, text string) gtid.Position {
+func position(t *testing.T, flavor gtid.Flavor, text string) gtid.Position {
 	t.Helper()
-	p, err := gtid.Parse(family, text)
+	p, err := gtid.Parse(flavor, text)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,63 +87,63 @@ func TestFindMariaDB(t *testing.T) {
 	for name, tt := range map[string]struct {
 		own     string
 		primary string // its position
-		state   string // the last of each server in its history
+		state   string // the primary's gtid_binlog_state
 		files   []string
 		want    string
 		unsaved string
 	}{
-		"nothing":                         {"0-1-7", "0-1-7", "0-1-7", []string{"list; 0-1-6; 0-1-7"}, "", ""},
-		"behind":                          {"0-1-7", "0-1-9", "0-1-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
-		"a new primary went on":           {"0-1-7", "0-2-9", "0-1-7,0-2-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
-		"a former primary has more":       {"0-1-9", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-6; 0-1-7; 0-1-8; 0-1-9"}, "0-1-8,0-1-9", ""},
-		"the same number of others":       {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"it is behind and has its own":    {"0-3-8", "0-1-20", "0-1-20", []string{"list; 0-1-7; 0-3-8"}, "0-3-8", ""},
-		"received from a former primary":  {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"over two files":                  {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list; 0-1-6; 0-1-7", "list 0-1-7; 0-1-8; 0-1-9"}, "0-1-7,0-1-8,0-1-9", ""},
-		"the file begins with them":       {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7", "list 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"older logs purged":               {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"some purged":                     {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list 0-1-8; 0-1-9"}, "0-1-9", "0-1-8 and before"},
-		"nobody knows whose it is":        {"0-2-30", "0-3-31", "0-2-30,0-3-31", []string{"list; 0-1-10; 0-2-30"}, "0-1-10", ""},
-		"overtaken by the primary":        {"0-1-9", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9"}, "0-3-8", ""},
-		"overtaken, and received":         {"0-2-10", "0-2-12", "0-1-7,0-2-12", []string{"list; 0-1-7; 0-1-8; 0-2-9; 0-2-10"}, "0-1-8", ""},
-		"overtaken, in an older file":     {"0-1-10", "0-1-12", "0-1-12", []string{"list; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-1-10"}, "0-3-8", ""},
-		"overtaken, twice":                {"0-1-12", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-3-10; 0-1-12"}, "0-3-8,0-3-10", ""},
-		"overtaken, and purged":           {"0-1-10", "0-1-12", "0-1-12", []string{"list 0-3-8,0-1-9; 0-1-10"}, "", "0-3-8 and before"},
-		"a fresh server wrote by itself":  {"0-1-1", "0-2-8", "0-2-8", []string{"list; 0-1-1"}, "0-1-1", ""},
-		"an empty log after a copy":       {"0-1-7", "0-1-7", "0-1-7", []string{"list 0-1-7"}, "", ""},
-		"its position is not in the logs": {"0-1-7", "0-2-8", "0-2-8", []string{"list"}, "", "0-1-7 and before"},
-		"an empty server":                 {"", "0-2-8", "0-2-8", []string{"list"}, "", ""},
+		"nothing":                    {"0-1-7", "0-1-7", "0-1-7", []string{"list; 0-1-6; 0-1-7"}, "", ""},
+		"behind":                     {"0-1-7", "0-1-9", "0-1-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
+		"a new primary has advanced": {"0-1-7", "0-2-9", "0-1-7,0-2-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
+		"a former primary has more":  {"0-1-9", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-6; 0-1-7; 0-1-8; 0-1-9"}, "0-1-8,0-1-9", ""},
+		"same sequence number from another server": {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"lagging with an errant transaction":       {"0-3-8", "0-1-20", "0-1-20", []string{"list; 0-1-7; 0-3-8"}, "0-3-8", ""},
+		"received from a former primary":           {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"over two files":                           {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list; 0-1-6; 0-1-7", "list 0-1-7; 0-1-8; 0-1-9"}, "0-1-7,0-1-8,0-1-9", ""},
+		"the file begins with them":                {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7", "list 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"older logs purged":                        {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"some purged":                              {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list 0-1-8; 0-1-9"}, "0-1-9", "0-1-8 and before"},
+		"unknown originating server":               {"0-2-30", "0-3-31", "0-2-30,0-3-31", []string{"list; 0-1-10; 0-2-30"}, "0-1-10", ""},
+		"overtaken by the primary":                 {"0-1-9", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9"}, "0-3-8", ""},
+		"overtaken, and received":                  {"0-2-10", "0-2-12", "0-1-7,0-2-12", []string{"list; 0-1-7; 0-1-8; 0-2-9; 0-2-10"}, "0-1-8", ""},
+		"overtaken, in an older file":              {"0-1-10", "0-1-12", "0-1-12", []string{"list; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-1-10"}, "0-3-8", ""},
+		"overtaken, twice":                         {"0-1-12", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-3-10; 0-1-12"}, "0-3-8,0-3-10", ""},
+		"overtaken, and purged":                    {"0-1-10", "0-1-12", "0-1-12", []string{"list 0-3-8,0-1-9; 0-1-10"}, "", "0-3-8 and before"},
+		"a fresh server wrote by itself":           {"0-1-1", "0-2-8", "0-2-8", []string{"list; 0-1-1"}, "0-1-1", ""},
+		"an empty log after a copy":                {"0-1-7", "0-1-7", "0-1-7", []string{"list 0-1-7"}, "", ""},
+		"its position is not in the logs":          {"0-1-7", "0-2-8", "0-2-8", []string{"list"}, "", "0-1-7 and before"},
+		"an empty server":                          {"", "0-2-8", "0-2-8", []string{"list"}, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			found, err := logsOf(t, tt.files...).Find(Server{Executed: position(t, gtid.MariaDB, tt.own)},
+			found, err := writeBinlogs(t, tt.files...).Find(Server{Executed: position(t, gtid.MariaDB, tt.own)},
 				Primary{Executed: position(t, gtid.MariaDB, tt.primary), State: parseTriples(t, tt.state)})
 			if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved || found.Empty() != (tt.want+tt.unsaved == "") {
 				t.Errorf("found %q, unsaved %q, %v", found.Saveable(), found.Unsaved, err)
 			}
 		})
 	}
-	if _, err := logsOf(t, "list; 0-1-6; 1-1-7").Find(Server{Executed: position(t, gtid.MariaDB, "0-1-6,1-1-7")}, Primary{Executed: position(t, gtid.MariaDB, "0-1-6")}); err == nil {
-		t.Error("a history of two domains has no order")
+	if _, err := writeBinlogs(t, "list; 0-1-6; 1-1-7").Find(Server{Executed: position(t, gtid.MariaDB, "0-1-6,1-1-7")}, Primary{Executed: position(t, gtid.MariaDB, "0-1-6")}); err == nil {
+		t.Error("accepted a history with two domains")
 	}
 }
 
-// TestFindUpTo: what a server writes after its position was asked for is not looked at, and a log that is purged meanwhile is missed.
+// TestFindUpTo verifies that events after the end position are ignored, and that Find fails if the end position's binlog has been purged.
 func TestFindUpTo(t *testing.T) {
-	l := logsOf(t, "list; 0-1-6", "list 0-1-6; 0-1-7; 0-3-8; 0-1-9", "list 0-1-9,0-3-8; 0-1-10")
+	l := writeBinlogs(t, "list; 0-1-6", "list 0-1-6; 0-1-7; 0-3-8; 0-1-9", "list 0-1-9,0-3-8; 0-1-10")
 	primary := Primary{Executed: position(t, gtid.MariaDB, "0-1-6"), State: parseTriples(t, "0-1-6")}
 	list, err := readTransactions(filepath.Join(l.Dir, "binlog.000002"), 0, math.MaxInt64)
 	if err != nil || len(list) != 3 {
 		t.Fatal(list, err)
 	}
 	for _, tt := range []struct {
-		end  End
+		end  EndPosition
 		want string
 	}{
-		{End{}, "0-1-7,0-3-8,0-1-9,0-1-10"},
-		{End{"binlog.000003", 1 << 20}, "0-1-7,0-3-8,0-1-9,0-1-10"},
-		{End{"binlog.000002", list[2].End}, "0-1-7,0-3-8,0-1-9"},
-		{End{"binlog.000002", list[0].End}, "0-1-7"},
-		{End{"binlog.000002", list[0].Start}, ""},
+		{EndPosition{}, "0-1-7,0-3-8,0-1-9,0-1-10"},
+		{EndPosition{"binlog.000003", 1 << 20}, "0-1-7,0-3-8,0-1-9,0-1-10"},
+		{EndPosition{"binlog.000002", list[2].End}, "0-1-7,0-3-8,0-1-9"},
+		{EndPosition{"binlog.000002", list[0].End}, "0-1-7"},
+		{EndPosition{"binlog.000002", list[0].Start}, ""},
 	} {
 		l.End = tt.end
 		found, err := l.Find(Server{Executed: position(t, gtid.MariaDB, "0-1-7")}, primary)
@@ -153,11 +153,11 @@ func TestFindUpTo(t *testing.T) {
 	}
 	l.End.File = "binlog.000009"
 	if _, err := l.Find(Server{Executed: position(t, gtid.MariaDB, "0-1-7")}, primary); err == nil {
-		t.Error("the log at whose end it is to stop is gone")
+		t.Error("no error although the end position's binlog is missing")
 	}
 }
 
-// TestFindStopped: what stands in the logs is all that counts of a server that does not run.
+// TestFindStopped verifies that a stopped server is checked by its binlogs alone.
 func TestFindStopped(t *testing.T) {
 	primary := Primary{Executed: position(t, gtid.MariaDB, "0-1-12"), State: parseTriples(t, "0-1-12")}
 	for _, tt := range []struct{ file, want, unsaved string }{
@@ -166,7 +166,7 @@ func TestFindStopped(t *testing.T) {
 		{"list; 0-1-7; 0-3-8; 0-1-12", "0-3-8", ""},
 		{"list 0-3-8,0-1-9; 0-1-12", "", "0-3-8 and before"},
 	} {
-		found, err := logsOf(t, tt.file).FindStopped(t.Context(), primary)
+		found, err := writeBinlogs(t, tt.file).FindStopped(t.Context(), primary)
 		if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved {
 			t.Errorf("%s: %q, unsaved %q, %v", tt.file, found.Saveable(), found.Unsaved, err)
 		}
@@ -188,7 +188,7 @@ func TestFindMySQL(t *testing.T) {
 		"all purged":       {a + "1-7," + b + "1", a + "1-7," + b + "1", a + "1-9", []string{a + "1-7," + b + "1"}, "", b + "1", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := Logs{Dir: t.TempDir()}
+			l := Binlogs{Dir: t.TempDir()}
 			var index strings.Builder
 			for i, before := range tt.before {
 				set, err := gtid.ParseSet(before)
@@ -214,12 +214,12 @@ func TestFindMySQL(t *testing.T) {
 	}
 }
 
-// TestCutOff compares copies of logs with what a server left of them.
-func TestCutOff(t *testing.T) {
+// TestFindTruncated compares binlog copies with the binlogs left after crash recovery.
+func TestFindTruncated(t *testing.T) {
 	primary := Primary{Executed: position(t, gtid.MariaDB, "0-2-9"), State: parseTriples(t, "0-1-7,0-2-9")}
 	for name, tt := range map[string]struct {
 		kept []string // the copies
-		left []int    // how many bytes of each file are left; -1 for none, 0 for all
+		left []int    // size change of each file in bytes; -1 deletes it
 		want string
 	}{
 		"nothing":                  {[]string{"list; 0-1-6; 0-1-7"}, []int{0}, ""},
@@ -229,7 +229,7 @@ func TestCutOff(t *testing.T) {
 		"a file that was purged":   {[]string{"list; 0-1-7; 0-1-8", "list; 0-1-9"}, []int{-1, 0}, "0-1-8"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l, dir := Logs{Dir: t.TempDir()}, t.TempDir()
+			l, dir := Binlogs{Dir: t.TempDir()}, t.TempDir()
 			for i, text := range tt.kept {
 				name, file := "binlog.00000"+string(rune('1'+i)), logFile(t, text)
 				if err := os.WriteFile(filepath.Join(dir, name), file, 0o600); err != nil {
@@ -239,7 +239,7 @@ func TestCutOff(t *testing.T) {
 					continue
 				}
 				size := len(file) + tt.left[i]
-				// A cut is at the border of a transaction.
+				// Truncation happens at a transaction boundary.
 				if list, err := readTransactions(filepath.Join(dir, name), 0, math.MaxInt64); err != nil {
 					t.Fatal(err)
 				} else if tt.left[i] < 0 {
@@ -254,22 +254,22 @@ func TestCutOff(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			found, err := l.cutOff(dir, primary)
+			found, err := l.findTruncated(dir, primary)
 			if err != nil || found.Saveable() != tt.want {
-				t.Errorf("cut off: %q, %v", found.Saveable(), err)
+				t.Errorf("truncated: %q, %v", found.Saveable(), err)
 			}
 		})
 	}
 }
 
-func TestCount(t *testing.T) {
+func TestDecodeStats(t *testing.T) {
 	text := "SET @@SESSION.GTID_NEXT= '11111111-1111-1111-1111-111111111111:5'/*!*/;\n" +
 		"#261121 10:00:00 server id 1  end_log_pos 400 CRC32 0x1 \tGTID 0-1-2 trans\n" +
 		"### INSERT INTO `d`.`t`\n### SET\n###   @1=1\n### INSERT INTO `d`.`t`\n### UPDATE `d`.`u`\n### DELETE FROM `d`.`t`\n" +
 		"'" + strings.Repeat("x", 100000) + "### INSERT INTO `d`.`t`\n" + // in the middle of a line
 		"SET @@SESSION.GTID_NEXT= 'AUTOMATIC' /* added by mysqlbinlog */ /*!*/;\nDELIMITER ;"
 	var out bytes.Buffer
-	c := newCount()
+	c := newDecodeStats()
 	if err := c.copy(&out, strings.NewReader(text)); err != nil || out.String() != text || c.bytes != int64(len(text)) {
 		t.Fatalf("%d of %d bytes, %v", out.Len(), len(text), err)
 	}

@@ -23,30 +23,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A MariaDB server that died and comes back as a replica cuts off the end of its binary log: the transactions that its engine
-// had not committed. So the ends of its logs are copied before it is started, and compared afterwards: with its primary, or, if it reigns again
-// before that, with what it had when it began to. From then on it gives the numbers of what it cut off to other transactions.
+// When a crashed MariaDB server restarts as a replica, it truncates from its binlog the transactions that the storage engine had not committed. The agent therefore copies the newest binlogs before the start and later compares them with the primary's history. If the server is promoted first, they are compared with its own state at the promotion, because from then on it reuses the truncated GTIDs.
 
 const (
-	// keptLogs is how many of the newest logs are copied: commits that waited when the log was rotated are in the one before.
-	keptLogs = 2
-	// keptEnd is how many transactions at the end of the logs are copied where there is no room for all of them. What the engine had not committed is at
-	// most one for each client or applier, as each waits for its own; and a server takes 1,000 clients unless it is told otherwise.
-	keptEnd = 10_000
-	// spareBytes is what must stay free beside copies of whole logs: the server needs room too.
-	spareBytes = 256 << 20
-	// pendingPrefix names the directories of copies that have not been compared yet, unfinished those that are being made.
-	pendingPrefix = "recovering-"
-	unfinished    = ".new"
-	// keptPattern are the copies in such a directory, reignFile is what the server had when it was to reign again. Agents of earlier releases
-	// pass over it because its name sorts before theirs.
-	keptPattern = "binlog.*"
-	reignFile   = "again.json"
+	// preservedBinlogs is how many of the newest binlogs are copied. Commits that were waiting during a rotation are in the previous file.
+	preservedBinlogs = 2
+	// maxTailTransactions is how many trailing transactions are copied if the disk has no room for whole binlogs. Each client or applier has at most one uncommitted transaction, and the default connection limit is 1,000.
+	maxTailTransactions = 10_000
+	// minFreeBytes is the space that must remain free for the server after whole binlogs are copied.
+	minFreeBytes = 256 << 20
+	// pendingPrefix marks directories of copies that await comparison. incompleteSuffix marks those still being written.
+	pendingPrefix    = "recovering-"
+	incompleteSuffix = ".new"
+	// binlogPattern matches the copies in such a directory. promotionFile holds the server's GTID state at its promotion. Agents of earlier releases skip that file because its name sorts before the binlogs.
+	binlogPattern = "binlog.*"
+	promotionFile = "again.json"
 )
 
-// Keep copies the newest binary logs if their server did not close them. It is called before a MariaDB server is started as a replica. What was
-// copied before a start that failed is not copied again.
-func (s *Store) Keep(logs Logs) error {
+// PreserveBinlogs copies the newest binlogs if the server did not close them cleanly. Call it before starting a MariaDB server as a replica. Binlogs that were copied before a failed start are not copied again.
+func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	files, err := logs.files()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // a server that has never run
@@ -56,7 +51,7 @@ func (s *Store) Keep(logs Logs) error {
 	}
 	head, err := readHead(files[len(files)-1])
 	if errors.Is(err, binlog.ErrFormat) || errors.Is(err, binlog.ErrEncrypted) {
-		return nil // it died before it wrote anything to it, or nobody but the server can read it
+		return nil // it crashed before writing the header, or the binlog is encrypted
 	}
 	if err != nil {
 		return err
@@ -65,32 +60,32 @@ func (s *Store) Keep(logs Logs) error {
 		return nil
 	}
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
-		return fmt.Errorf("make the directory of saved transactions: %w", err)
+		return fmt.Errorf("create the errant transaction directory: %w", err)
 	}
-	files = files[max(0, len(files)-keptLogs):]
-	if _, err := readHead(files[0]); errors.Is(err, binlog.ErrEncrypted) { // until the server's last start
+	files = files[max(0, len(files)-preservedBinlogs):]
+	if _, err := readHead(files[0]); errors.Is(err, binlog.ErrEncrypted) { // encryption was on until the last start
 		files = files[1:]
 	}
 	before, err := s.Pending()
 	if err != nil {
 		return err
 	}
-	if len(before) > 0 && copied(before[len(before)-1], files) {
+	if len(before) > 0 && alreadyCopied(before[len(before)-1], files) {
 		return nil
 	}
 	dir := filepath.Join(s.dir, pendingPrefix+time.Now().UTC().Format("20060102T150405.000000"))
-	if err := s.copyLogs(files, dir+unfinished); err != nil {
-		err = fmt.Errorf("copy the end of the binary logs, before which the server is not started as a replica: make room in %s: %w", s.dir, err)
-		return errors.Join(err, remove(dir+unfinished))
+	if err := s.copyBinlogs(files, dir+incompleteSuffix); err != nil {
+		err = fmt.Errorf("cannot start the server as a replica until its newest binlogs are copied; free disk space in %s: %w", s.dir, err)
+		return errors.Join(err, remove(dir+incompleteSuffix))
 	}
-	if err := os.Rename(dir+unfinished, dir); err != nil {
-		return fmt.Errorf("keep the end of the binary logs: %w", err)
+	if err := os.Rename(dir+incompleteSuffix, dir); err != nil {
+		return fmt.Errorf("preserve the newest binlogs: %w", err)
 	}
-	return durable.FlushDir(s.dir)
+	return durable.SyncDir(s.dir)
 }
 
-// copyLogs copies logs, the oldest first, into a new directory: whole if there is room, else their last transactions.
-func (s *Store) copyLogs(files []string, dir string) error {
+// copyBinlogs copies files, given oldest first, into a new directory. If space is short it copies only their last transactions.
+func (s *Store) copyBinlogs(files []string, dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
@@ -105,13 +100,13 @@ func (s *Store) copyLogs(files []string, dir string) error {
 		}
 		free -= st.Size()
 	}
-	left := keptEnd
+	left := maxTailTransactions
 	for _, file := range slices.Backward(files) {
 		to := filepath.Join(dir, filepath.Base(file))
-		if free >= spareBytes {
+		if free >= minFreeBytes {
 			err = mysqld.CopyFile(file, to)
 		} else {
-			left, err = copyEnd(file, to, left)
+			left, err = copyTail(file, to, left)
 		}
 		if err != nil {
 			return err
@@ -120,15 +115,14 @@ func (s *Store) copyLogs(files []string, dir string) error {
 	return nil
 }
 
-// copyEnd copies the last transactions of a log, most at most, to where they are in it, behind what describes the format. It returns how many fewer than
-// most there were. A log that cannot be read to its end is copied whole.
-func copyEnd(from, to string, most int) (left int, err error) {
-	head, unread := readHead(from)
+// copyTail copies the format description and up to limit trailing transactions of a binlog, preserving their offsets. It returns the unused part of limit. A binlog that cannot be parsed completely is copied whole.
+func copyTail(from, to string, limit int) (left int, err error) {
+	head, headErr := readHead(from)
 	list, err := readTransactions(from, 0, math.MaxInt64)
-	if unread != nil || err != nil || len(list) <= most {
-		return max(0, most-len(list)), mysqld.CopyFile(from, to)
+	if headErr != nil || err != nil || len(list) <= limit {
+		return max(0, limit-len(list)), mysqld.CopyFile(from, to)
 	}
-	gap := list[len(list)-most-1].End - head.End
+	gap := list[len(list)-limit-1].End - head.End
 	if gap > math.MaxUint32 {
 		return 0, mysqld.CopyFile(from, to)
 	}
@@ -149,7 +143,7 @@ func copyEnd(from, to string, most int) (left int, err error) {
 	if _, err := io.CopyN(out, in, head.End); err != nil {
 		return 0, err
 	}
-	if _, err := out.Write(binlog.Gap(uint32(gap))); err != nil {
+	if _, err := out.Write(binlog.PaddingHeader(uint32(gap))); err != nil {
 		return 0, err
 	}
 	for _, f := range []*os.File{in, out} {
@@ -163,26 +157,25 @@ func copyEnd(from, to string, most int) (left int, err error) {
 	return 0, errors.Join(out.Truncate(st.Size()), out.Sync())
 }
 
-// freeBytes is how much the disk of a directory has left.
+// freeBytes returns the free space on the file system that contains dir.
 func freeBytes(dir string) (int64, error) {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(dir, &disk); err != nil {
-		return 0, fmt.Errorf("look at the disk: %w", err)
+		return 0, fmt.Errorf("check free disk space: %w", err)
 	}
 	return int64(disk.Bavail) * disk.Bsize, nil
 }
 
-// tidy removes copies that an agent has not finished. What cannot be removed is in nobody's way but the disk's.
-func (s *Store) tidy() {
-	left, _ := filepath.Glob(filepath.Join(s.dir, pendingPrefix+"*"+unfinished))
+// removeIncomplete removes copies that a previous agent did not finish. It ignores errors, because the files only waste disk space.
+func (s *Store) removeIncomplete() {
+	left, _ := filepath.Glob(filepath.Join(s.dir, pendingPrefix+"*"+incompleteSuffix))
 	for _, dir := range left {
 		_ = remove(dir)
 	}
 }
 
-// copied says whether a directory has copies of logs as they are now: nothing is added to a log after its server has ended, and what a start cuts
-// off makes it smaller.
-func copied(dir string, logs []string) bool {
+// alreadyCopied reports whether dir has current copies of the binlogs. Comparing sizes is enough: a binlog does not grow after its server exits, and crash recovery only shrinks it.
+func alreadyCopied(dir string, logs []string) bool {
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != len(logs) {
 		return false
@@ -199,132 +192,129 @@ func copied(dir string, logs []string) bool {
 	return true
 }
 
-// Pending are the directories of copies that have not been compared, the oldest first.
+// Pending returns the directories of copies that await comparison, oldest first.
 func (s *Store) Pending() ([]string, error) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("look for kept binary logs: %w", err)
+		return nil, fmt.Errorf("list preserved binlogs: %w", err)
 	}
 	var out []string
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), pendingPrefix) && !strings.HasSuffix(e.Name(), unfinished) {
+		if strings.HasPrefix(e.Name(), pendingPrefix) && !strings.HasSuffix(e.Name(), incompleteSuffix) {
 			out = append(out, filepath.Join(s.dir, e.Name()))
 		}
 	}
 	return out, nil
 }
 
-// reign is what a server had when it was to reign again: the last transactions of each server, as a list.
-type reign struct {
-	Term uint64 `json:"term"`
-	Has  string `json:"has"`
+// promotionRecord is a server's GTID state at its promotion: a list of the last GTID of each originating server.
+type promotionRecord struct {
+	Term  uint64 `json:"term"`
+	GTIDs string `json:"has"`
 }
 
-// Reigns notes in a directory of copies, unless that was done before, what their server has as it is to reign again: that is what they are to be
-// compared with. It is called before the reign writes anything.
-func (s *Store) Reigns(dir string, term uint64, own Primary) error {
-	path := filepath.Join(dir, reignFile)
+// RecordPromotion stores the server's GTID state in a directory of copies as the baseline for their comparison, unless one is already stored. It must be called before the new primary writes anything.
+func (s *Store) RecordPromotion(dir string, term uint64, local Primary) error {
+	path := filepath.Join(dir, promotionFile)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
-		return wrapNote(err)
+		return wrapPromotionError(err)
 	}
-	b, err := json.Marshal(reign{Term: term, Has: gtid.Domains(own.last()).String()})
+	b, err := json.Marshal(promotionRecord{Term: term, GTIDs: gtid.Domains(local.last()).String()})
 	if err == nil {
 		err = durable.Write(path, b, 0o600)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // they were compared just now
+		return nil // the copies were just compared and removed
 	}
-	return wrapNote(err)
+	return wrapPromotionError(err)
 }
 
-func wrapNote(err error) error {
+func wrapPromotionError(err error) error {
 	if err != nil {
-		return fmt.Errorf("note what the server has as it reigns again: %w", err)
+		return fmt.Errorf("record the GTID state at promotion: %w", err)
 	}
 	return nil
 }
 
-// reigned reads what Reigns has noted; ok is false if it has not.
-func reigned(dir string) (own Primary, term uint64, ok bool, err error) {
-	b, err := os.ReadFile(filepath.Join(dir, reignFile))
+// readPromotion reads the state stored by RecordPromotion. ok is false if there is none.
+func readPromotion(dir string) (local Primary, term uint64, ok bool, err error) {
+	b, err := os.ReadFile(filepath.Join(dir, promotionFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return own, 0, false, nil
+		return local, 0, false, nil
 	}
-	var r reign
+	var r promotionRecord
 	if err == nil {
 		err = json.Unmarshal(b, &r)
 	}
 	if err == nil {
-		own.State, err = gtid.ParseTriples(r.Has)
+		local.State, err = gtid.ParseTriples(r.GTIDs)
 	}
 	if err != nil {
-		return own, 0, false, fmt.Errorf("read what the server had as it reigned again: %w", err)
+		return local, 0, false, fmt.Errorf("read the GTID state recorded at promotion: %w", err)
 	}
-	return own, r.Term, true, nil
+	return local, r.Term, true, nil
 }
 
-// Settle compares a directory of copies with what the server, which has been started since, has left of its logs. What it cut off and the
-// primary does not have is saved; then the copies are removed. If the server has reigned again before, what it had then counts instead of the primary.
-func (s *Store) Settle(ctx context.Context, logs Logs, dir string, primary Primary, why Why) (saved *tabletv1.ExtraFile, err error) {
-	own, term, ok, err := reigned(dir)
+// SaveTruncated compares a directory of copies with the binlogs of the restarted server. It saves the truncated transactions that the primary lacks and then removes the copies. If the server has been promoted since, its state at the promotion is used instead of the primary's.
+func (s *Store) SaveTruncated(ctx context.Context, logs Binlogs, dir string, primary Primary, cause Cause) (saved *tabletv1.ExtraFile, err error) {
+	local, term, ok, err := readPromotion(dir)
 	if err != nil {
 		return nil, err
 	}
 	if ok {
-		primary = own
-		why = Why{Term: term, Reason: "the server cut them off when it came back from a crash as a replica, and reigned again without them"}
+		primary = local
+		cause = Cause{Term: term, Reason: "truncated from the binlog during crash recovery as a replica; the server later became primary without them"}
 	}
-	found, err := logs.cutOff(dir, primary)
+	found, err := logs.findTruncated(dir, primary)
 	if err != nil {
 		return nil, err
 	}
 	if !found.Empty() {
-		if saved, err = s.Save(ctx, logs, found, why); err != nil {
+		if saved, err = s.Save(ctx, logs, found, cause); err != nil {
 			return nil, err
 		}
 	}
 	return saved, remove(dir)
 }
 
-// cutOff finds in the copies what is missing at the end of the logs, and is not in the primary's history. Of a log that is gone all is missing,
-// whether it was cut off or purged since; only without a history to tell that a purged one counts for nothing.
-func (l Logs) cutOff(dir string, primary Primary) (Found, error) {
+// findTruncated returns the transactions in the copies that are missing from both the current binlogs and the primary's history. A missing binlog counts as fully truncated, even if it was purged. The exception is when there is no history to compare with: then a purged binlog is skipped.
+func (l Binlogs) findTruncated(dir string, primary Primary) (Found, error) {
 	var found Found
-	copies, err := filepath.Glob(filepath.Join(dir, keptPattern))
+	copies, err := filepath.Glob(filepath.Join(dir, binlogPattern))
 	if err != nil {
-		return found, fmt.Errorf("look for kept binary logs: %w", err)
+		return found, fmt.Errorf("list preserved binlogs: %w", err)
 	}
 	slices.Sort(copies)
-	cutting := false
-	for _, kept := range copies {
-		before, err := os.Stat(kept)
+	truncated := false
+	for _, preserved := range copies {
+		before, err := os.Stat(preserved)
 		if err != nil {
-			return found, fmt.Errorf("look at a kept binary log: %w", err)
+			return found, fmt.Errorf("stat a preserved binlog: %w", err)
 		}
 		var from int64
-		now, err := os.Stat(filepath.Join(l.Dir, filepath.Base(kept)))
+		now, err := os.Stat(filepath.Join(l.Dir, filepath.Base(preserved)))
 		switch {
-		case errors.Is(err, fs.ErrNotExist) && !cutting && len(primary.last()) == 0:
+		case errors.Is(err, fs.ErrNotExist) && !truncated && len(primary.last()) == 0:
 			continue // too old, and purged since
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
-			return found, fmt.Errorf("look at a binary log: %w", err)
+			return found, fmt.Errorf("stat a binlog: %w", err)
 		case now.Size() >= before.Size():
 			continue
 		default:
-			from, cutting = now.Size(), true
+			from, truncated = now.Size(), true
 		}
-		head, err := readHead(kept)
+		head, err := readHead(preserved)
 		if err != nil {
 			return found, err
 		}
-		list, err := readTransactions(kept, from, math.MaxInt64)
+		list, err := readTransactions(preserved, from, math.MaxInt64)
 		if err != nil {
 			return found, err
 		}
 		list = slices.DeleteFunc(list, func(t binlog.Transaction) bool { return primary.has(t.GTID) })
 		if len(list) > 0 {
-			found.parts = append(found.parts, part{file: kept, head: head.End, list: list})
+			found.segments = append(found.segments, segment{file: preserved, head: head.End, list: list})
 		}
 	}
 	return found, nil

@@ -1,9 +1,6 @@
-// Package lease decides whether a primary may go on reigning: it keeps the account of what proves its reign, and says when
-// to renew the lease, when to ask the shard's other tablets, and when the server must be fenced. Witness is the other
-// side: what a tablet has promised to a reign, and what it does not promise again.
+// Package lease is the state machine that decides whether a primary may keep accepting writes. Leadership is confirmed by an etcd lease or, while etcd is unreachable, by time-limited lease grants from a quorum of the shard's tablets. Core decides when to renew the lease, request grants and fence the server. Voter is the granting side.
 //
-// It decides only: it has no clock, asks nobody and fences nothing (lease/keeper does). It does not know who should reign;
-// it is told a term and stays with it until it is told another.
+// The package reads no clock and does no I/O; lease/keeper executes its actions. It does not elect a primary: the caller supplies the term.
 package lease
 
 import (
@@ -14,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// Instant is a moment as time since the machine was started, in which it was suspended included.
+// Instant is a point in time measured from boot, including any time the host was suspended.
 type Instant time.Duration
 
 // Add returns the instant d later.
@@ -23,271 +20,266 @@ func (i Instant) Add(d time.Duration) Instant { return i + Instant(d) }
 // Sub returns the time from j to i.
 func (i Instant) Sub(j Instant) time.Duration { return time.Duration(i - j) }
 
-// AskEvery is the pause between two questions to the other tablets, and between two attempts at a topology that failed.
-const AskEvery = 500 * time.Millisecond
+// RetryInterval is the interval between rounds of grant requests, and between retries of a failed topology request.
+const RetryInterval = 500 * time.Millisecond
 
-// Phase is what the tablet is about.
+// Phase is the tablet's leadership state.
 type Phase int
 
 const (
-	// Idle: it is not to reign.
+	// Idle means that the tablet is not the designated primary.
 	Idle Phase = iota
-	// Seeking: it is to reign, and cannot prove that it may. Its server must be closed.
-	Seeking
-	// Reigning: its reign is proven for a while.
-	Reigning
+	// Acquiring means that the tablet is the designated primary but its leadership is unconfirmed. Its server must be fenced.
+	Acquiring
+	// Leading means that leadership is confirmed for a limited time.
+	Leading
 )
 
-// Event is something that has happened.
+// Event is an input to the state machine.
 type Event interface{ event() }
 
-// The events. Those that answer an action carry its number or term, and are ignored if it is not the present one.
+// The events. A response to an action carries its attempt number or term, and is ignored if that is stale.
 type (
-	// Seek says that the tablet is to reign in a term. With Open its server is open in this term already, because an earlier
-	// agent has died beside it: it stays so for as long as a lease lives. The same term again changes nothing.
-	Seek struct {
-		Term uint64
-		Open bool
+	// Campaign designates the tablet as primary in a term. Writable means that the server already accepts writes in this term because only the agent restarted. The server then stays writable for up to one lease TTL. Repeating the same term has no effect.
+	Campaign struct {
+		Term     uint64
+		Writable bool
 	}
-	// Retire says that the tablet is not to reign, and that its server is closed or about to be.
-	Retire struct{}
-	// Peers are the other tablets of the shard.
+	// Resign reports that the tablet is no longer the designated primary, and that its server is fenced or about to be.
+	Resign struct{}
+	// Peers lists the other tablets of the shard.
 	Peers struct{ Aliases []string }
-	// Tick says nothing but the time.
+	// Tick only advances the time.
 	Tick struct{}
-	// Kept says that the lease was taken or renewed by a request that was sent at Sent.
-	Kept struct {
+	// Renewed reports that a request sent at Sent acquired or renewed the lease.
+	Renewed struct {
 		Attempt uint64
 		Sent    Instant
 	}
-	// Failed says that the topology did not answer.
+	// Failed reports that the topology did not respond.
 	Failed struct{ Attempt uint64 }
-	// Lost says that the topology knows nothing of the lease.
+	// Lost reports that the lease no longer exists in the topology.
 	Lost struct{ Attempt uint64 }
-	// Barred says that the topology refuses the lease: because another reigns if Deposed, because somebody has taken it away and is ending the reign
-	// if Ending, else because the record of the reign is not there yet.
-	Barred struct {
-		Attempt         uint64
-		Deposed, Ending bool
-		Why             string
+	// Denied reports that the topology refused the lease. Deposed means that another tablet is primary. Revoked means that a reparent has revoked the lease to end the term. Otherwise the shard record does not have this term yet.
+	Denied struct {
+		Attempt          uint64
+		Deposed, Revoked bool
+		Reason           string
 	}
-	// Promised says that a tablet confirms the reign until For after the question was sent. With Seen it can promise nothing, as its agent is
-	// of an older release, and was seen to replicate from this one's server: that lets a reign go on that was proven without a gap, since
-	// in a gap others may have made sure that it is over.
-	Promised struct {
-		Term  uint64
-		Alias string
-		Sent  Instant
-		For   time.Duration
-		Seen  bool
+	// Granted reports a lease grant that is valid until Sent plus For. Inferred means that the peer's agent is too old to give grants but was observed replicating from this server. An inferred grant only extends leadership that has had no gap, because during a gap a reparent may have concluded that the term is over.
+	Granted struct {
+		Term     uint64
+		Alias    string
+		Sent     Instant
+		For      time.Duration
+		Inferred bool
 	}
-	// Refused says that a tablet does not confirm, or cannot be asked. Newer is a newer term that it has seen, if any.
+	// Refused reports that a peer refused a grant or was unreachable. Newer is a newer term that the peer has seen, if any.
 	Refused struct {
-		Term  uint64
-		Alias string
-		Newer uint64
-		Why   string
+		Term   uint64
+		Alias  string
+		Newer  uint64
+		Reason string
 	}
 )
 
-func (Seek) event()     {}
-func (Retire) event()   {}
+func (Campaign) event() {}
+func (Resign) event()   {}
 func (Peers) event()    {}
 func (Tick) event()     {}
-func (Kept) event()     {}
+func (Renewed) event()  {}
 func (Failed) event()   {}
 func (Lost) event()     {}
-func (Barred) event()   {}
-func (Promised) event() {}
+func (Denied) event()   {}
+func (Granted) event()  {}
 func (Refused) event()  {}
 
-// Action is something to do.
+// Action is an output of the state machine that the caller must execute.
 type Action interface{ action() }
 
-// The actions. Take and Renew are each answered by Kept, Failed, Lost or Barred, before the next one comes.
+// The actions. Each Acquire or Renew must be answered with Renewed, Failed, Lost or Denied before the next is issued.
 type (
-	// Take asks the topology for the lease of a term.
-	Take struct{ Attempt, Term uint64 }
+	// Acquire requests the lease for a term from the topology.
+	Acquire struct{ Attempt, Term uint64 }
 	// Renew keeps the lease alive.
 	Renew struct{ Attempt uint64 }
-	// Ask asks other tablets to confirm the reign.
-	Ask struct {
+	// RequestGrants requests lease grants from the other tablets.
+	RequestGrants struct {
 		Term    uint64
 		Aliases []string
 	}
-	// Fence closes the server, at once and whatever else is going on.
+	// Fence fences the server immediately, regardless of other operations.
 	Fence struct {
-		Term uint64
-		Why  string
+		Term   uint64
+		Reason string
 	}
-	// Release gives the lease back, if there is one.
+	// Release releases the lease if one is held.
 	Release struct{}
 )
 
-func (Take) action()    {}
-func (Renew) action()   {}
-func (Ask) action()     {}
-func (Fence) action()   {}
-func (Release) action() {}
+func (Acquire) action()       {}
+func (Renew) action()         {}
+func (RequestGrants) action() {}
+func (Fence) action()         {}
+func (Release) action()       {}
 
-// Core is the account. Make one with New; it is for one goroutine.
+// Core is the primary's lease state machine. Create one with New. It is not safe for concurrent use.
 type Core struct {
 	lease time.Duration
 
 	phase Phase
 	term  uint64
-	// until is the end of what proves the reign, while it is proven.
+	// until is when confirmed leadership expires. It is valid in phase Leading.
 	until Instant
-	// leased says that there is a lease to renew; kept is when the last request that kept it was sent, or when seeking began.
-	leased bool
-	kept   Instant
-	// trying says that the answer to the topology's request number attempt is awaited; tryAt is when it is asked again.
-	trying  bool
-	attempt uint64
-	tryAt   Instant
-	// reachable is what came of the last request, nil before the first.
-	reachable *bool
-	askAt     Instant
-	deposed   bool
-	// broken says that there was a time in this reign in which nothing proved it.
-	broken bool
+	// leased is true if there is a lease to renew. renewedAt is when the last successful request was sent, or when the campaign began.
+	leased    bool
+	renewedAt Instant
+	// inFlight is true while topology request number attempt is outstanding. nextAttemptAt is when the next request is due.
+	inFlight      bool
+	attempt       uint64
+	nextAttemptAt Instant
+	// reachable records whether the last request reached the topology. It is nil before the first response.
+	reachable          *bool
+	nextGrantRequestAt Instant
+	deposed            bool
+	// hadGap is true if leadership was unconfirmed at some point in this term.
+	hadGap bool
 
 	// peers is nil until they are known.
 	peers    []string
-	promises map[string]Instant
+	grants   map[string]Instant
 	refusals map[string]string
 
-	lapsed string
-	out    []Action
+	lapseReason string
+	out         []Action
 }
 
-// New makes the account of a tablet that is not to reign. The lease is how long a lease lives after its last renewal.
+// New returns a Core in phase Idle. lease is the lease TTL.
 func New(lease time.Duration) *Core {
-	return &Core{lease: lease, promises: map[string]Instant{}, refusals: map[string]string{}}
+	return &Core{lease: lease, grants: map[string]Instant{}, refusals: map[string]string{}}
 }
 
-// margin is how long before the end of its proof the server is fenced: closing it takes milliseconds, and up to a second
-// when the machine is busy.
+// margin returns how long before leadership expires the server is fenced. Fencing takes milliseconds, or up to a second on a busy machine.
 func (c *Core) margin() time.Duration { return c.lease / 6 }
 
-// Step takes an event in and returns what to do.
+// Step applies an event and returns the actions to execute.
 func (c *Core) Step(now Instant, e Event) []Action {
 	c.out = nil
-	c.take(now, e)
+	c.apply(now, e)
 	if c.phase != Idle {
-		c.count(now)
-		if c.phase == Reigning && now >= c.fenceAt() {
-			c.lapse(c.unproven(now))
+		c.countGrants(now)
+		if c.phase == Leading && now >= c.fenceAt() {
+			c.lapse(c.expiryReason(now))
 		}
-		c.ask(now)
-		c.try(now)
+		c.maybeRequestGrants(now)
+		c.maybeRenew(now)
 	}
 	return c.out
 }
 
-func (c *Core) take(now Instant, e Event) {
+func (c *Core) apply(now Instant, e Event) {
 	switch e := e.(type) {
-	case Seek:
-		c.seek(now, e)
-	case Retire:
-		c.retire()
+	case Campaign:
+		c.campaign(now, e)
+	case Resign:
+		c.resign()
 	case Peers:
 		c.peers = append([]string{}, e.Aliases...)
-	case Kept:
-		if c.answered(e.Attempt, true) {
-			c.leased, c.kept, c.tryAt = true, e.Sent, e.Sent.Add(c.lease/3)
-			c.prove(now, e.Sent.Add(c.lease))
+	case Renewed:
+		if c.acceptResponse(e.Attempt, true) {
+			c.leased, c.renewedAt, c.nextAttemptAt = true, e.Sent, e.Sent.Add(c.lease/3)
+			c.extend(now, e.Sent.Add(c.lease))
 		}
 	case Failed:
-		if c.answered(e.Attempt, false) {
-			c.tryAt = now.Add(AskEvery)
+		if c.acceptResponse(e.Attempt, false) {
+			c.nextAttemptAt = now.Add(RetryInterval)
 		}
 	case Lost:
-		if c.answered(e.Attempt, true) {
-			c.leased, c.tryAt = false, now
+		if c.acceptResponse(e.Attempt, true) {
+			c.leased, c.nextAttemptAt = false, now
 		}
-	case Barred:
-		if c.answered(e.Attempt, true) {
-			c.leased, c.tryAt = false, now.Add(c.lease/3)
+	case Denied:
+		if c.acceptResponse(e.Attempt, true) {
+			c.leased, c.nextAttemptAt = false, now.Add(c.lease/3)
 			switch {
 			case e.Deposed:
-				c.depose(e.Why)
-			case e.Ending && c.phase == Reigning:
-				c.lapse(e.Why)
+				c.depose(e.Reason)
+			case e.Revoked && c.phase == Leading:
+				c.lapse(e.Reason)
 			}
 		}
-	case Promised:
-		if c.phase != Idle && e.Term == c.term && (!e.Seen || !c.broken && c.Holds(now, e.Term)) {
-			c.promises[e.Alias] = max(c.promises[e.Alias], e.Sent.Add(e.For))
+	case Granted:
+		if c.phase != Idle && e.Term == c.term && (!e.Inferred || !c.hadGap && c.Holds(now, e.Term)) {
+			c.grants[e.Alias] = max(c.grants[e.Alias], e.Sent.Add(e.For))
 			delete(c.refusals, e.Alias)
 		}
 	case Refused:
 		if c.phase != Idle && e.Term == c.term {
-			c.refusals[e.Alias] = e.Why
+			c.refusals[e.Alias] = e.Reason
 			if e.Newer > c.term {
-				c.depose(fmt.Sprintf("%s has seen the reign of term %d", e.Alias, e.Newer))
+				c.depose(fmt.Sprintf("%s has seen newer term %d", e.Alias, e.Newer))
 			}
 		}
 	}
 }
 
-func (c *Core) seek(now Instant, e Seek) {
+func (c *Core) campaign(now Instant, e Campaign) {
 	if c.phase != Idle && c.term == e.Term {
 		return
 	}
-	c.retire()
-	c.phase, c.term, c.kept, c.tryAt, c.askAt = Seeking, e.Term, now, now, now
-	c.deposed, c.broken, c.lapsed = false, false, ""
-	if e.Open {
-		c.phase, c.until = Reigning, now.Add(c.lease)
+	c.resign()
+	c.phase, c.term, c.renewedAt, c.nextAttemptAt, c.nextGrantRequestAt = Acquiring, e.Term, now, now, now
+	c.deposed, c.hadGap, c.lapseReason = false, false, ""
+	if e.Writable {
+		c.phase, c.until = Leading, now.Add(c.lease)
 	}
 }
 
-func (c *Core) retire() {
-	if c.phase != Idle && (c.leased || c.trying) {
+func (c *Core) resign() {
+	if c.phase != Idle && (c.leased || c.inFlight) {
 		c.out = append(c.out, Release{})
 	}
-	c.phase, c.leased, c.trying, c.reachable = Idle, false, false, nil
-	clear(c.promises)
+	c.phase, c.leased, c.inFlight, c.reachable = Idle, false, false, nil
+	clear(c.grants)
 	clear(c.refusals)
 }
 
-// answered takes note of an answer of the topology, and says whether it still concerns anybody.
-func (c *Core) answered(attempt uint64, reached bool) bool {
-	if !c.trying || attempt != c.attempt {
+// acceptResponse records a topology response. It returns false if the response is stale.
+func (c *Core) acceptResponse(attempt uint64, reached bool) bool {
+	if !c.inFlight || attempt != c.attempt {
 		return false
 	}
-	c.trying, c.reachable = false, &reached
+	c.inFlight, c.reachable = false, &reached
 	return true
 }
 
-// prove extends the reign, unless the proof comes too late to be of use.
-func (c *Core) prove(now, until Instant) {
+// extend extends leadership to until, unless the tablet is deposed or until is already within the fencing margin.
+func (c *Core) extend(now, until Instant) {
 	if until.Add(-c.margin()) <= now || c.deposed {
 		return
 	}
-	if c.phase == Seeking {
-		c.phase, c.until = Reigning, until
+	if c.phase == Acquiring {
+		c.phase, c.until = Leading, until
 	}
-	c.broken = c.broken || now >= c.fenceAt()
+	c.hadGap = c.hadGap || now >= c.fenceAt()
 	c.until = max(c.until, until)
 }
 
-// count extends the reign by the promises of a quorum.
-func (c *Core) count(now Instant) {
+// countGrants extends leadership for as long as a quorum of grants is valid.
+func (c *Core) countGrants(now Instant) {
 	if c.peers == nil {
 		return
 	}
 	need := reign.Quorum(len(c.peers)+1) - 1
 	if need == 0 {
-		if c.worried(now) {
-			c.prove(now, now.Add(reign.Promise))
+		if c.needsGrants(now) {
+			c.extend(now, now.Add(reign.GrantTTL))
 		}
 		return
 	}
 	var ends []Instant
 	for _, alias := range c.peers {
-		if end, ok := c.promises[alias]; ok {
+		if end, ok := c.grants[alias]; ok {
 			ends = append(ends, end)
 		}
 	}
@@ -295,85 +287,84 @@ func (c *Core) count(now Instant) {
 		return
 	}
 	slices.Sort(ends)
-	c.prove(now, ends[len(ends)-need])
+	c.extend(now, ends[len(ends)-need])
 }
 
-// worried says that the lease must soon be made up for by promises. Half its life is two renewals that did not come through,
-// and leaves the other tablets a third of it to answer.
-func (c *Core) worried(now Instant) bool {
+// needsGrants reports whether grants must be requested in place of the lease. A leader starts at half the TTL, when renewal is overdue. That leaves the peers a third of the TTL to respond.
+func (c *Core) needsGrants(now Instant) bool {
 	if c.deposed {
 		return false
 	}
-	if c.phase == Seeking {
+	if c.phase == Acquiring {
 		return c.reachable != nil && !*c.reachable
 	}
-	return now.Sub(c.kept) >= c.lease/2
+	return now.Sub(c.renewedAt) >= c.lease/2
 }
 
-func (c *Core) ask(now Instant) {
-	if !c.worried(now) || now < c.askAt {
+func (c *Core) maybeRequestGrants(now Instant) {
+	if !c.needsGrants(now) || now < c.nextGrantRequestAt {
 		return
 	}
-	c.askAt = now.Add(AskEvery)
+	c.nextGrantRequestAt = now.Add(RetryInterval)
 	if len(c.peers) > 0 {
-		c.out = append(c.out, Ask{Term: c.term, Aliases: slices.Clone(c.peers)})
+		c.out = append(c.out, RequestGrants{Term: c.term, Aliases: slices.Clone(c.peers)})
 	}
 }
 
-func (c *Core) try(now Instant) {
-	if c.trying || now < c.tryAt {
+func (c *Core) maybeRenew(now Instant) {
+	if c.inFlight || now < c.nextAttemptAt {
 		return
 	}
-	c.trying = true
+	c.inFlight = true
 	c.attempt++
 	if c.leased {
 		c.out = append(c.out, Renew{Attempt: c.attempt})
 	} else {
-		c.out = append(c.out, Take{Attempt: c.attempt, Term: c.term})
+		c.out = append(c.out, Acquire{Attempt: c.attempt, Term: c.term})
 	}
 }
 
-func (c *Core) depose(why string) {
+func (c *Core) depose(reason string) {
 	c.deposed = true
-	if c.phase == Reigning {
-		c.lapse(why)
+	if c.phase == Leading {
+		c.lapse(reason)
 	}
 }
 
-func (c *Core) lapse(why string) {
-	c.phase, c.broken, c.lapsed = Seeking, true, why
-	c.out = append(c.out, Fence{Term: c.term, Why: why})
+func (c *Core) lapse(reason string) {
+	c.phase, c.hadGap, c.lapseReason = Acquiring, true, reason
+	c.out = append(c.out, Fence{Term: c.term, Reason: reason})
 }
 
-func (c *Core) unproven(now Instant) string {
-	why := fmt.Sprintf("the topology has not renewed the lease of term %d for %v", c.term, now.Sub(c.kept).Round(time.Millisecond))
+func (c *Core) expiryReason(now Instant) string {
+	reason := fmt.Sprintf("the topology has not renewed the lease of term %d for %v", c.term, now.Sub(c.renewedAt).Round(time.Millisecond))
 	if len(c.peers) == 0 {
-		return why
+		return reason
 	}
-	return fmt.Sprintf("%s, and fewer than %d of %d other tablets confirm the reign", why, reign.Quorum(len(c.peers)+1)-1, len(c.peers))
+	return fmt.Sprintf("%s, and fewer than %d of %d other tablets granted a lease", reason, reign.Quorum(len(c.peers)+1)-1, len(c.peers))
 }
 
 func (c *Core) fenceAt() Instant { return c.until.Add(-c.margin()) }
 
-// Next returns when Step must be called with a Tick at the latest, if nothing else happens before; false if never.
+// Next returns the time at which Step must be called with a Tick if no other event occurs. It returns false if no tick is needed.
 func (c *Core) Next() (Instant, bool) {
 	if c.phase == Idle {
 		return 0, false
 	}
 	var at []Instant
-	if !c.trying {
-		at = append(at, c.tryAt)
+	if !c.inFlight {
+		at = append(at, c.nextAttemptAt)
 	}
-	if c.phase == Reigning {
+	if c.phase == Leading {
 		at = append(at, c.fenceAt())
 	}
 	if !c.deposed {
-		worry := c.kept.Add(c.lease / 2)
-		if c.phase == Seeking || worry < c.askAt {
-			worry = c.askAt
+		grantsAt := c.renewedAt.Add(c.lease / 2)
+		if c.phase == Acquiring || grantsAt < c.nextGrantRequestAt {
+			grantsAt = c.nextGrantRequestAt
 		}
-		if c.phase == Reigning || c.reachable != nil && !*c.reachable {
-			at = append(at, worry)
+		if c.phase == Leading || c.reachable != nil && !*c.reachable {
+			at = append(at, grantsAt)
 		}
 	}
 	if len(at) == 0 {
@@ -382,40 +373,40 @@ func (c *Core) Next() (Instant, bool) {
 	return slices.Min(at), true
 }
 
-// Holds says whether the tablet may have its server open in a term at this moment.
+// Holds reports whether the server may accept writes in term at time now.
 func (c *Core) Holds(now Instant, term uint64) bool {
-	return c.phase == Reigning && c.term == term && now < c.fenceAt()
+	return c.phase == Leading && c.term == term && now < c.fenceAt()
 }
 
-// View is what the account says, for the status.
+// View is a snapshot of a Core for status reports.
 type View struct {
 	Phase Phase
 	Term  uint64
-	// Leased says that the topology has the lease, as far as is known, and LeaseEnd when it ends.
+	// Leased is true if the lease is believed to exist in the topology. LeaseEnd is when it expires.
 	Leased   bool
 	LeaseEnd Instant
-	// Until is the end of what proves the reign; it counts while Phase is Reigning.
+	// Until is when confirmed leadership expires. It is valid in phase Leading.
 	Until Instant
-	// Reachable is what came of the last request to the topology, nil before the first.
+	// Reachable records whether the last request reached the topology. It is nil before the first response.
 	Reachable *bool
-	// Promises and Refusals are the newest answers of the other tablets.
-	Promises map[string]Instant
+	// Grants and Refusals are the latest responses of the other tablets.
+	Grants   map[string]Instant
 	Refusals map[string]string
-	// Lapsed is why the reign of this term was last given up; empty if it was not.
-	Lapsed string
+	// LapseReason explains why leadership last lapsed in this term. It is empty if it has not lapsed.
+	LapseReason string
 }
 
-// View returns a copy of what the account says.
+// View returns a snapshot of the state.
 func (c *Core) View() View {
 	v := View{
-		Phase: c.phase, Term: c.term, Leased: c.leased, LeaseEnd: c.kept.Add(c.lease), Until: c.until, Reachable: c.reachable, Lapsed: c.lapsed,
-		Promises: make(map[string]Instant, len(c.promises)), Refusals: make(map[string]string, len(c.refusals)),
+		Phase: c.phase, Term: c.term, Leased: c.leased, LeaseEnd: c.renewedAt.Add(c.lease), Until: c.until, Reachable: c.reachable, LapseReason: c.lapseReason,
+		Grants: make(map[string]Instant, len(c.grants)), Refusals: make(map[string]string, len(c.refusals)),
 	}
-	for alias, end := range c.promises {
-		v.Promises[alias] = end
+	for alias, end := range c.grants {
+		v.Grants[alias] = end
 	}
-	for alias, why := range c.refusals {
-		v.Refusals[alias] = why
+	for alias, reason := range c.refusals {
+		v.Refusals[alias] = reason
 	}
 	return v
 }

@@ -7,42 +7,41 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// Witness is what one tablet has promised to the reigns of its shard. It does not survive the agent, so a new one begins as
-// bound as the one before may have been.
-type Witness struct {
-	// term is the newest reign that a promise was given to, until the end of the promise.
+// Voter tracks the lease grants that a tablet has given to its shard's primary. Grants are not persisted, so a new Voter assumes that the previous agent process has just given one.
+type Voter struct {
+	// term is the term of the latest grant, and until is when that grant expires.
 	term  uint64
 	until Instant
 }
 
-// NewWitness begins at an agent's start.
-func NewWitness(now Instant) *Witness { return &Witness{until: now.Add(reign.Promise)} }
+// NewVoter creates a Voter when the agent starts.
+func NewVoter(now Instant) *Voter { return &Voter{until: now.Add(reign.GrantTTL)} }
 
-// Knowledge is what a tablet must never forget, and therefore keeps elsewhere.
-type Knowledge struct {
-	// Seen is the newest term that it knows of; Revoked the newest that it must not confirm again.
+// TermState is the part of the voter's state that the caller must persist.
+type TermState struct {
+	// Seen is the highest known term. Revoked is the highest term that must not be granted again.
 	Seen, Revoked uint64
 }
 
-// Confirm promises for a while that the tablet has not helped to end a reign, or says why it does not.
-func (w *Witness) Confirm(now Instant, term uint64, k Knowledge) (promise time.Duration, refusal string) {
+// Grant returns the duration of a new lease grant, which attests that this tablet has not helped to end the term. If the term is stale or revoked, it returns the reason for refusing instead.
+func (v *Voter) Grant(now Instant, term uint64, terms TermState) (grant time.Duration, refusal string) {
 	switch {
-	case term < k.Seen:
-		return 0, fmt.Sprintf("term %d is known here", k.Seen)
-	case term <= k.Revoked:
-		return 0, fmt.Sprintf("the receiver was stopped here to end term %d", k.Revoked)
+	case term < terms.Seen:
+		return 0, fmt.Sprintf("this tablet has seen newer term %d", terms.Seen)
+	case term <= terms.Revoked:
+		return 0, fmt.Sprintf("this tablet stopped its receiver to end term %d", terms.Revoked)
 	}
-	w.term, w.until = term, max(w.until, now.Add(reign.Promise))
-	return reign.Promise, ""
+	v.term, v.until = term, max(v.until, now.Add(reign.GrantTTL))
+	return reign.GrantTTL, ""
 }
 
-// Bound says for how long promises, to whatever reign, may still count: 0 if there are none.
-func (w *Witness) Bound(now Instant) time.Duration { return max(0, w.until.Sub(now)) }
+// Remaining returns how long grants for any term may remain valid, or 0 if there are none.
+func (v *Voter) Remaining(now Instant) time.Duration { return max(0, v.until.Sub(now)) }
 
-// Promise returns the reign of the newest promise and for how long it binds; ok is false if nothing binds.
-func (w *Witness) Promise(now Instant) (term uint64, left time.Duration, ok bool) {
-	if now >= w.until || w.term == 0 {
+// ActiveGrant returns the term and remaining duration of the latest grant. ok is false if no grant is active.
+func (v *Voter) ActiveGrant(now Instant) (term uint64, left time.Duration, ok bool) {
+	if now >= v.until || v.term == 0 {
 		return 0, 0, false
 	}
-	return w.term, w.until.Sub(now), true
+	return v.term, v.until.Sub(now), true
 }

@@ -11,244 +11,240 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// world is a primary, its topology, the other tablets of its shard and somebody who wants to end its reign, with messages
-// that take their time or are lost. Its clock is everybody's.
-type world struct {
+// simulation models a primary, the topology, the shard's other tablets and a control node that tries to end the term. Messages are delayed or lost. All parties share one clock.
+type simulation struct {
 	t    *rapid.T
 	now  lease.Instant
 	core *lease.Core
-	// leaseEnd is when the topology forgets the lease; 0 while there is none.
+	// leaseEnd is when the lease expires in the topology, or 0 if there is no lease.
 	leaseEnd lease.Instant
-	// unwanted says that somebody is ending the reign, swapped that the record names the next one.
-	unwanted, swapped bool
-	// barred says that the lease was taken away, and is not given again.
-	barred bool
-	// away says that primary and topology cannot reach one another, cut which tablets the primary cannot reach.
-	away bool
-	cut  map[string]bool
-	// paused is until when the primary stands still.
-	paused    lease.Instant
-	peers     []string
-	witnesses map[string]*lease.Witness
-	known     map[string]lease.Knowledge
-	// older are tablets that cannot promise; the value says whether they replicate from the primary.
-	older map[string]bool
-	mail  []letter
+	// reparenting is true once the control node starts to end the term. swapped is true once the shard record names the next primary.
+	reparenting, swapped bool
+	// leaseRevoked is true if the lease was revoked and cannot be reacquired.
+	leaseRevoked bool
+	// topoUnreachable partitions the primary from the topology. partitioned holds the tablets that the primary cannot reach.
+	topoUnreachable bool
+	partitioned     map[string]bool
+	// paused is when the primary's current pause ends.
+	paused lease.Instant
+	peers  []string
+	voters map[string]*lease.Voter
+	known  map[string]lease.TermState
+	// older holds the tablets whose release cannot give grants. The value is true if the tablet replicates from the primary.
+	older    map[string]bool
+	messages []message
 
-	ending reign.Ending
-	// proofs is all that ever proved the reign, for the naive twin.
-	kept     []lease.Instant
-	promised map[string][]lease.Instant
+	ending reign.Termination
+	// renewals and grants hold the full history for the reference implementation.
+	renewals []lease.Instant
+	grants   map[string][]lease.Instant
 }
 
-type letter struct {
+type message struct {
 	at lease.Instant
 	do func()
 }
 
-// TestNobodyReignsAfterItIsOver runs worlds at random: once the rules have said that the old primary is certainly fenced, and the
-// record was swapped in a moment in which nobody had the lease, it does not hold its reign, and it never holds one that a naive
-// account of all proofs does not support.
-func TestNobodyReignsAfterItIsOver(t *testing.T) {
+// TestOldPrimaryNeverLeadsAfterReparent runs random simulations. The shard record is swapped when no lease exists and the leadership rules guarantee that the old primary is fenced. From then on it must not hold leadership. It must also never hold leadership that the reference implementation denies.
+func TestOldPrimaryNeverLeadsAfterReparent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
+		sim := newSimulation(t)
 		for range rapid.IntRange(20, 300).Draw(t, "steps") {
-			w.disturb()
-			w.pass(time.Duration(rapid.IntRange(1, 400).Draw(t, "ms")) * ms)
-			w.end()
-			holds := w.core.Holds(w.now, 7)
-			if holds && w.swapped {
-				t.Fatalf("at %v it reigns, and the record names another", w.now.Sub(start))
+			sim.injectFault()
+			sim.advance(time.Duration(rapid.IntRange(1, 400).Draw(t, "ms")) * ms)
+			sim.stepReparent()
+			holds := sim.core.Holds(sim.now, 7)
+			if holds && sim.swapped {
+				t.Fatalf("at %v the old primary leads although the shard record names another", sim.now.Sub(start))
 			}
-			if holds && !w.supported() {
-				t.Fatalf("at %v it reigns by nothing: %+v", w.now.Sub(start), w.core.View())
+			if holds && !sim.referenceHolds() {
+				t.Fatalf("at %v the primary leads without a lease or quorum: %+v", sim.now.Sub(start), sim.core.View())
 			}
 		}
 	})
 }
 
-func newWorld(t *rapid.T) *world {
-	w := &world{
-		t: t, now: start, core: lease.New(ttl), cut: map[string]bool{}, witnesses: map[string]*lease.Witness{},
-		known: map[string]lease.Knowledge{}, older: map[string]bool{}, promised: map[string][]lease.Instant{},
+func newSimulation(t *rapid.T) *simulation {
+	sim := &simulation{
+		t: t, now: start, core: lease.New(ttl), partitioned: map[string]bool{}, voters: map[string]*lease.Voter{},
+		known: map[string]lease.TermState{}, older: map[string]bool{}, grants: map[string][]lease.Instant{},
 	}
-	w.peers = []string{"b", "c", "d", "e"}[:rapid.IntRange(1, 4).Draw(t, "peers")]
-	for _, p := range w.peers {
-		w.witnesses[p], w.known[p] = lease.NewWitness(start.Add(-time.Hour)), lease.Knowledge{Seen: 7}
+	sim.peers = []string{"b", "c", "d", "e"}[:rapid.IntRange(1, 4).Draw(t, "peers")]
+	for _, p := range sim.peers {
+		sim.voters[p], sim.known[p] = lease.NewVoter(start.Add(-time.Hour)), lease.TermState{Seen: 7}
 		if rapid.IntRange(0, 2).Draw(t, "age of "+p) == 0 {
-			w.older[p] = true
+			sim.older[p] = true
 		}
 	}
-	w.ending = reign.Ending{Primary: "a", Tablets: append([]string{"a"}, w.peers...), Revocations: map[string]reign.Revocation{}}
-	w.step(lease.Peers{Aliases: w.peers})
-	w.step(lease.Seek{Term: 7})
-	return w
+	sim.ending = reign.Termination{Primary: "a", Tablets: append([]string{"a"}, sim.peers...), Revocations: map[string]reign.Revocation{}}
+	sim.step(lease.Peers{Aliases: sim.peers})
+	sim.step(lease.Campaign{Term: 7})
+	return sim
 }
 
-// disturb lets something happen, now and then.
-func (w *world) disturb() {
-	switch rapid.IntRange(0, 12).Draw(w.t, "disturbance") {
+// injectFault occasionally toggles a partition, pauses the primary or starts a reparent.
+func (sim *simulation) injectFault() {
+	switch rapid.IntRange(0, 12).Draw(sim.t, "disturbance") {
 	case 0:
-		w.away = !w.away
+		sim.topoUnreachable = !sim.topoUnreachable
 	case 1:
-		p := rapid.SampledFrom(w.peers).Draw(w.t, "cut")
-		w.cut[p] = !w.cut[p]
+		p := rapid.SampledFrom(sim.peers).Draw(sim.t, "cut")
+		sim.partitioned[p] = !sim.partitioned[p]
 	case 2:
-		w.paused = max(w.paused, w.now.Add(time.Duration(rapid.IntRange(1, 6000).Draw(w.t, "pause"))*ms))
+		sim.paused = max(sim.paused, sim.now.Add(time.Duration(rapid.IntRange(1, 6000).Draw(sim.t, "pause"))*ms))
 	case 3:
-		if rapid.IntRange(0, 3).Draw(w.t, "end") == 0 {
-			w.unwanted = true
+		if rapid.IntRange(0, 3).Draw(sim.t, "end") == 0 {
+			sim.reparenting = true
 		}
 	}
 }
 
-// pass lets time pass, delivers what is due and wakes the primary when it asked for it.
-func (w *world) pass(d time.Duration) {
-	for end := w.now.Add(d); w.now < end; w.now = w.now.Add(5 * ms) {
-		if w.leaseEnd != 0 && w.now >= w.leaseEnd {
-			w.leaseEnd = 0
+// advance advances the clock, delivers due messages and sends the ticks that the primary requested.
+func (sim *simulation) advance(d time.Duration) {
+	for end := sim.now.Add(d); sim.now < end; sim.now = sim.now.Add(5 * ms) {
+		if sim.leaseEnd != 0 && sim.now >= sim.leaseEnd {
+			sim.leaseEnd = 0
 		}
-		if w.now < w.paused {
+		if sim.now < sim.paused {
 			continue
 		}
-		due := w.mail
-		w.mail = nil
+		due := sim.messages
+		sim.messages = nil
 		for _, l := range due {
-			if l.at <= w.now {
+			if l.at <= sim.now {
 				l.do()
 			} else {
-				w.mail = append(w.mail, l)
+				sim.messages = append(sim.messages, l)
 			}
 		}
-		if next, ok := w.core.Next(); ok && w.now >= next {
-			w.step(lease.Tick{})
+		if next, ok := sim.core.Next(); ok && sim.now >= next {
+			sim.step(lease.Tick{})
 		}
 	}
 }
 
-func (w *world) after(f func()) {
-	w.mail = append(w.mail, letter{w.now.Add(time.Duration(rapid.IntRange(0, 60).Draw(w.t, "delay")) * 10 * ms), f})
+func (sim *simulation) after(f func()) {
+	sim.messages = append(sim.messages, message{sim.now.Add(time.Duration(rapid.IntRange(0, 60).Draw(sim.t, "delay")) * 10 * ms), f})
 }
 
-func (w *world) step(e lease.Event) {
-	for _, a := range w.core.Step(w.now, e) {
-		sent := w.now
+func (sim *simulation) step(e lease.Event) {
+	for _, a := range sim.core.Step(sim.now, e) {
+		sent := sim.now
 		switch a := a.(type) {
-		case lease.Take:
-			w.request(a.Attempt, func() lease.Event {
-				if w.swapped {
-					return lease.Barred{Attempt: a.Attempt, Deposed: true}
+		case lease.Acquire:
+			sim.request(a.Attempt, func() lease.Event {
+				if sim.swapped {
+					return lease.Denied{Attempt: a.Attempt, Deposed: true}
 				}
-				if w.barred {
-					return lease.Barred{Attempt: a.Attempt, Ending: true}
+				if sim.leaseRevoked {
+					return lease.Denied{Attempt: a.Attempt, Revoked: true}
 				}
-				w.leaseEnd = w.now.Add(ttl)
-				return lease.Kept{Attempt: a.Attempt, Sent: sent}
+				sim.leaseEnd = sim.now.Add(ttl)
+				return lease.Renewed{Attempt: a.Attempt, Sent: sent}
 			})
 		case lease.Renew:
-			w.request(a.Attempt, func() lease.Event {
-				if w.leaseEnd == 0 {
+			sim.request(a.Attempt, func() lease.Event {
+				if sim.leaseEnd == 0 {
 					return lease.Lost(a)
 				}
-				w.leaseEnd = w.now.Add(ttl)
-				return lease.Kept{Attempt: a.Attempt, Sent: sent}
+				sim.leaseEnd = sim.now.Add(ttl)
+				return lease.Renewed{Attempt: a.Attempt, Sent: sent}
 			})
-		case lease.Ask:
+		case lease.RequestGrants:
 			for _, p := range a.Aliases {
-				w.after(func() { w.question(p, sent) })
+				sim.after(func() { sim.requestGrant(p, sent) })
 			}
 		}
 	}
 }
 
-// request has the topology answer, or not.
-func (w *world) request(attempt uint64, answer func() lease.Event) {
-	w.after(func() {
-		if w.away {
-			w.step(lease.Failed{Attempt: attempt})
+// request simulates a topology request, which fails during a partition.
+func (sim *simulation) request(attempt uint64, answer func() lease.Event) {
+	sim.after(func() {
+		if sim.topoUnreachable {
+			sim.step(lease.Failed{Attempt: attempt})
 			return
 		}
 		e := answer()
-		if kept, ok := e.(lease.Kept); ok {
-			w.kept = append(w.kept, kept.Sent)
+		if renewed, ok := e.(lease.Renewed); ok {
+			sim.renewals = append(sim.renewals, renewed.Sent)
 		}
-		w.after(func() { w.step(e) })
+		sim.after(func() { sim.step(e) })
 	})
 }
 
-func (w *world) question(p string, sent lease.Instant) {
-	if w.cut[p] {
+func (sim *simulation) requestGrant(p string, sent lease.Instant) {
+	if sim.partitioned[p] {
 		return
 	}
-	promise, refusal := reign.Promise, ""
-	follows, older := w.older[p]
+	grant, refusal := reign.GrantTTL, ""
+	replicates, older := sim.older[p]
 	switch {
 	case !older:
-		promise, refusal = w.witnesses[p].Confirm(w.now, 7, w.known[p])
-	case !follows:
+		grant, refusal = sim.voters[p].Grant(sim.now, 7, sim.known[p])
+	case !replicates:
 		refusal = "it does not replicate from there"
 	}
 	if refusal == "" {
-		w.promised[p] = append(w.promised[p], sent.Add(promise))
+		sim.grants[p] = append(sim.grants[p], sent.Add(grant))
 	}
-	w.after(func() {
+	sim.after(func() {
 		if refusal != "" {
-			w.step(lease.Refused{Term: 7, Alias: p, Why: refusal})
+			sim.step(lease.Refused{Term: 7, Alias: p, Reason: refusal})
 		} else {
-			w.step(lease.Promised{Term: 7, Alias: p, Sent: sent, For: promise, Seen: older})
+			sim.step(lease.Granted{Term: 7, Alias: p, Sent: sent, For: grant, Inferred: older})
 		}
 	})
 }
 
-// end is what somebody does who wants another primary: one tablet at a time is told to revoke; the lease is looked at, also by the swap
-// of the record itself.
-func (w *world) end() {
-	if !w.unwanted || w.swapped {
+// stepReparent runs one step of the reparent. It asks one tablet to revoke the term and checks the lease. The swap of the shard record also requires that no lease exists.
+func (sim *simulation) stepReparent() {
+	if !sim.reparenting || sim.swapped {
 		return
 	}
-	clock := time.Time{}.Add(time.Duration(w.now))
-	if w.leaseEnd != 0 && !w.barred && rapid.IntRange(0, 9).Draw(w.t, "take away") == 0 {
-		w.leaseEnd, w.barred, w.ending.LeaseBinds = 0, true, clock.Add(ttl)
+	clock := time.Time{}.Add(time.Duration(sim.now))
+	if sim.leaseEnd != 0 && !sim.leaseRevoked && rapid.IntRange(0, 9).Draw(sim.t, "take away") == 0 {
+		sim.leaseEnd, sim.leaseRevoked, sim.ending.LeaseValidUntil = 0, true, clock.Add(ttl)
 	}
 	switch {
-	case w.leaseEnd != 0:
-		w.ending.LeaseGone = time.Time{}
-	case w.ending.LeaseGone.IsZero():
-		w.ending.LeaseGone = clock
+	case sim.leaseEnd != 0:
+		sim.ending.LeaseGoneAt = time.Time{}
+	case sim.ending.LeaseGoneAt.IsZero():
+		sim.ending.LeaseGoneAt = clock
 	}
-	p := rapid.SampledFrom(w.peers).Draw(w.t, "revoke")
-	if _, done := w.ending.Revocations[p]; !done && rapid.Bool().Draw(w.t, "reached") {
-		k := w.known[p]
+	p := rapid.SampledFrom(sim.peers).Draw(sim.t, "revoke")
+	if _, done := sim.ending.Revocations[p]; !done && rapid.Bool().Draw(sim.t, "reached") {
+		k := sim.known[p]
 		k.Revoked = 7
-		w.known[p] = k
-		bound := w.witnesses[p].Bound(w.now)
-		if _, older := w.older[p]; older {
-			w.older[p], bound = false, reign.Promise
+		sim.known[p] = k
+		bound := sim.voters[p].Remaining(sim.now)
+		if _, older := sim.older[p]; older {
+			sim.older[p], bound = false, reign.GrantTTL
 		}
-		w.ending.Revocations[p] = reign.Revocation{At: clock, BoundFor: &bound}
+		sim.ending.Revocations[p] = reign.Revocation{At: clock, GrantRemaining: &bound}
 	}
-	if at, _, ok := w.ending.Over(); ok && !clock.Before(at) {
-		// Before the record is changed an older agent that was told to fetch from another tablet may go back to the record's primary.
-		if _, older := w.older[p]; older && rapid.Bool().Draw(w.t, "goes back") {
-			w.older[p] = true
+	if at, _, ok := sim.ending.FencedAt(); ok && !clock.Before(at) {
+		// Until the record changes, an older agent that was given a temporary source may switch back to the recorded primary.
+		if _, older := sim.older[p]; older && rapid.Bool().Draw(sim.t, "goes back") {
+			sim.older[p] = true
 			return
 		}
-		w.swapped = true
+		sim.swapped = true
 	}
 }
 
-// supported is the naive twin: it goes through all proofs that there ever were.
-func (w *world) supported() bool {
-	for _, sent := range w.kept {
-		if w.now < sent.Add(ttl) {
+// referenceHolds is the reference implementation. It checks every renewal and grant in the history.
+func (sim *simulation) referenceHolds() bool {
+	for _, sent := range sim.renewals {
+		if sim.now < sent.Add(ttl) {
 			return true
 		}
 	}
 	have := 1
-	for _, p := range w.peers {
-		if slices.ContainsFunc(w.promised[p], func(end lease.Instant) bool { return w.now < end }) {
+	for _, p := range sim.peers {
+		if slices.ContainsFunc(sim.grants[p], func(end lease.Instant) bool { return sim.now < end }) {
 			have++
 		}
 	}
-	return have >= reign.Quorum(len(w.peers)+1)
+	return have >= reign.Quorum(len(sim.peers)+1)
 }

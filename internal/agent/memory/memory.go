@@ -1,7 +1,6 @@
-// Package memory is what an agent must not forget when it is restarted: the newest term, and what it was told to hold back.
+// Package statefile stores the agent state that must survive a restart, such as the highest term seen, demotions and stopped receivers.
 //
-// What closes something is in force at once, and told as done when it is written down; what opens something is written down before
-// it is in force. It decides nothing, and knows of no server.
+// A change that restricts the tablet takes effect immediately and is acknowledged once it is on disk. A change that lifts a restriction is written to disk before it takes effect.
 package memory
 
 import (
@@ -20,38 +19,38 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// State is what is remembered. All of it but Debt, Start and Stopped concerns one term and means nothing once there is a newer one.
+// State is the agent's persistent state. Except for the required position, ServerStartTime and Stopped, each field applies to one term and is obsolete once a newer term exists.
 type State struct {
 	// Term is the newest term that the agent has seen.
 	Term uint64 `json:"term"`
-	// Primary is who reigns in Term by the shard's record, as Lord names it; empty until that was read.
+	// Primary is the PrimaryID of the primary in Term. It is empty until the shard record has been read.
 	Primary string `json:"primary,omitempty"`
-	// DemotedTerm is the reign that this tablet was told to end.
+	// DemotedTerm is the term in which this tablet was demoted.
 	DemotedTerm uint64 `json:"demoted_term,omitempty"`
-	// HeldTerm is the term in which the receiver was told to stay stopped, as HeldPlus1-1: term 0 is a term too.
+	// HeldPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none. The offset is needed because 0 is a valid term.
 	HeldPlus1 uint64 `json:"held_plus_1,omitempty"`
-	// RevokedTerm is the newest reign that this tablet has helped to end, and so must not confirm unless it is certain that it goes on.
+	// RevokedTerm is the highest term that this tablet has helped to end. The tablet refuses lease grants for it unless the reparent is known to be abandoned.
 	RevokedTerm uint64 `json:"revoked_term,omitempty"`
-	// Debt is what the server had received and may have lost, as package repl writes it; DebtTerm the newest term at that time.
-	Debt     string `json:"debt,omitempty"`
-	DebtTerm uint64 `json:"debt_term,omitempty"`
-	// Emptied says that the debt comes from the loss of all data. It ends with the debt.
-	Emptied bool `json:"emptied,omitempty"`
-	// Start is when an adopted server was started, by its own clock, when it was last looked at.
-	Start string `json:"start,omitempty"`
-	// Stopped says that the server was told to stay down.
+	// RequiredPosition is the position that the server received and may have lost, in the format of package repl. RequiredPositionTerm is the highest known term when it was recorded.
+	RequiredPosition     string `json:"debt,omitempty"`
+	RequiredPositionTerm uint64 `json:"debt_term,omitempty"`
+	// DataLost is true if the required position results from the loss of the whole data directory. It is cleared with that position.
+	DataLost bool `json:"emptied,omitempty"`
+	// ServerStartTime is the last observed start time of an adopted server, by the server's clock.
+	ServerStartTime string `json:"start,omitempty"`
+	// Stopped is true if the server was asked to stay down.
 	Stopped bool `json:"stopped,omitempty"`
 }
 
-// Lord names a shard's primary for the memory, as KEYSPACE/SHARD/ALIAS: a tablet may come from another shard. It is empty if the alias is.
-func Lord(keyspace, shard, alias string) string {
+// PrimaryID returns KEYSPACE/SHARD/ALIAS, or "" if alias is empty. It includes the shard because a tablet may have been moved from another one.
+func PrimaryID(keyspace, shard, alias string) string {
 	if alias == "" {
 		return ""
 	}
 	return keyspace + "/" + shard + "/" + alias
 }
 
-// PrimaryOf is the alias of who reigns in Term; nil if that is not known, or Term is one of another shard.
+// PrimaryOf returns the alias of the primary in Term. It returns nil if that is unknown or Term belongs to another shard.
 func (s State) PrimaryOf(keyspace, shard string) *string {
 	alias, ok := strings.CutPrefix(s.Primary, keyspace+"/"+shard+"/")
 	if !ok {
@@ -60,29 +59,29 @@ func (s State) PrimaryOf(keyspace, shard string) *string {
 	return &alias
 }
 
-// See notes that there is a term, and who reigns in it as Lord names it, or an empty text if that is not known.
-func (s *State) See(term uint64, primary string) {
+// ObserveTerm records a term unless a newer one is known. primary is the term's PrimaryID, or "" if unknown.
+func (s *State) ObserveTerm(term uint64, primary string) {
 	if term > s.Term || term == s.Term && primary != "" {
 		s.Term, s.Primary = term, primary
 	}
 }
 
-// Demoted says that the tablet was told to end its reign of a term.
+// Demoted reports whether the tablet was demoted in term or a later one.
 func (s State) Demoted(term uint64) bool { return s.DemotedTerm != 0 && s.DemotedTerm >= term }
 
-// Held says that the receiver was told to stay stopped in a term.
-func (s State) Held(term uint64) bool { return s.HeldPlus1 != 0 && s.HeldPlus1 > term }
+// ReceiverHeld reports whether the receiver must stay stopped in term.
+func (s State) ReceiverHeld(term uint64) bool { return s.HeldPlus1 != 0 && s.HeldPlus1 > term }
 
-// Release forgets that the receiver is held in a term. What was held in an older one means nothing any more.
-func (s *State) Release(term uint64) {
-	if s.Held(term) {
+// ReleaseReceiver allows the receiver to run in term. A hold from an older term has no effect and is left as it is.
+func (s *State) ReleaseReceiver(term uint64) {
+	if s.ReceiverHeld(term) {
 		s.HeldPlus1 = 0
 	}
 }
 
 func path(dir string) string { return filepath.Join(dir, "agent.json") }
 
-// load reads the file; none is the state of a new tablet.
+// load reads the state file. It returns the zero State if the file does not exist.
 func load(dir string) (State, error) {
 	var s State
 	b, err := os.ReadFile(path(dir))
@@ -93,15 +92,15 @@ func load(dir string) (State, error) {
 		return s, fmt.Errorf("read the agent's state: %w", err)
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
-		return s, fmt.Errorf("read the agent's state: %s is damaged, look at the server's role before you remove it: %w", path(dir), err)
+		return s, fmt.Errorf("read the agent's state: %s is corrupt; check the server's role before removing the file: %w", path(dir), err)
 	}
-	if s.HeldPlus1 > 0 { // agents of 0.1 stopped receivers to end a reign, and noted nothing else
+	if s.HeldPlus1 > 0 { // release 0.1 recorded only the stopped receiver when it ended a term
 		s.RevokedTerm = max(s.RevokedTerm, s.HeldPlus1-1)
 	}
 	return s, nil
 }
 
-// save returns when the state is on the disk: an agent that forgets a demotion may open a server that must stay closed.
+// save writes the state and syncs it to disk. An agent that lost a demotion could make a fenced server writable.
 func (s State) save(dir string) error {
 	b, err := json.Marshal(s)
 	if err == nil {
@@ -113,19 +112,19 @@ func (s State) save(dir string) error {
 	return nil
 }
 
-// leaving is how long the last agent of a directory gets to be gone: a killed process keeps its locks for some 100 to 250 ms.
-const leaving = 2 * time.Second
+// lockTimeout is how long to wait for the previous agent to exit. A killed process keeps its locks for about 100 to 250 ms.
+const lockTimeout = 2 * time.Second
 
-// Lock keeps two agents off one directory.
+// Lock takes an exclusive lock on a tablet directory, so that only one agent uses it.
 func Lock(ctx context.Context, dir string) (*filelock.Lock, error) {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
-		return nil, fmt.Errorf("make the tablet's directory: %w", err)
+		return nil, fmt.Errorf("create the tablet directory: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaving)
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
-	l, err := filelock.Take(ctx, filepath.Join(dir, "agent.lock"), 0o640)
+	l, err := filelock.Acquire(ctx, filepath.Join(dir, "agent.lock"), 0o640)
 	if errors.Is(err, filelock.ErrHeld) {
-		return nil, fmt.Errorf("another agent works in %s: end it first, or give this one a directory of its own: %w", dir, err)
+		return nil, fmt.Errorf("another agent is using %s; stop it first, or use a different directory: %w", dir, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("lock the tablet's directory: %w", err)
@@ -133,155 +132,157 @@ func Lock(ctx context.Context, dir string) (*filelock.Lock, error) {
 	return l, nil
 }
 
-// Memory is the memory of one agent. It is safe for concurrent use.
-type Memory struct {
-	// save writes a state down, in the tablet's directory; tests put a disk that stalls in its place.
+// Store holds the persistent state of one agent. It is safe for concurrent use.
+type Store struct {
+	// save writes the state file. Tests replace it to simulate a stalled disk.
 	save func(State) error
-	// saving is held while something is written down, which lasts as long as the disk pleases. mu is not held meanwhile.
-	saving sync.Mutex
+	// saveMu is held during a write, which can block indefinitely. mu is not held during the write.
+	saveMu sync.Mutex
 	mu     sync.Mutex
-	// state is in force; unsaved says that it may not be written down yet.
-	state   State
-	unsaved bool
-	endings uint64
-	endedAt time.Time
+	// state is the state in effect. dirty is true if it may not be on disk yet.
+	state       State
+	dirty       bool
+	revocations uint64
+	revokedAt   time.Time
 }
 
-// Open reads what an earlier agent has left in a tablet's directory.
-func Open(dir string) (*Memory, error) {
+// Open loads the state file in a tablet's directory.
+func Open(dir string) (*Store, error) {
 	s, err := load(dir)
 	if err != nil {
 		return nil, err
 	}
-	return &Memory{save: func(s State) error { return s.save(dir) }, state: s, endedAt: time.Now()}, nil
+	return &Store{save: func(s State) error { return s.save(dir) }, state: s, revokedAt: time.Now()}, nil
 }
 
-// State is what is in force.
-func (m *Memory) State() State {
+// State returns the state in effect.
+func (m *Store) State() State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.state
 }
 
-// Endings is how often something was ended by End, and when the last time was, or the agent's start.
-func (m *Memory) Endings() (n uint64, last time.Time) {
+// Revocations returns the number of Revoke calls and the time of the last one, or the time of Open if there was none.
+func (m *Store) Revocations() (n uint64, last time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.endings, m.endedAt
+	return m.revocations, m.revokedAt
 }
 
-// End edits the memory for the end of a reign: it is in force from now on, and written down when End returns without an error.
-func (m *Memory) End(edit func(*State)) error {
+// Revoke applies an edit that helps to end a primary term, such as a demotion. The edit takes effect immediately, and is on disk when Revoke returns nil.
+func (m *Store) Revoke(edit func(*State)) error {
 	m.mu.Lock()
-	m.endings, m.endedAt = m.endings+1, time.Now()
+	m.revocations, m.revokedAt = m.revocations+1, time.Now()
 	edit(&m.state)
-	m.unsaved = true
+	m.dirty = true
 	m.mu.Unlock()
-	return m.Change(func(*State) {})
+	return m.Update(func(*State) {})
 }
 
-// Learn remembers that there is a term, as State.See does: it is in force from now on, and written down when Learn returns without an error.
-func (m *Memory) Learn(term uint64, primary string) error {
+// RecordTerm applies State.ObserveTerm. The change takes effect immediately, and is on disk when RecordTerm returns nil.
+func (m *Store) RecordTerm(term uint64, primary string) error {
 	m.mu.Lock()
 	before := m.state
-	m.state.See(term, primary)
-	m.unsaved = m.unsaved || m.state != before
+	m.state.ObserveTerm(term, primary)
+	m.dirty = m.dirty || m.state != before
 	m.mu.Unlock()
-	return m.Change(func(*State) {})
+	return m.Update(func(*State) {})
 }
 
-// Remind is Learn for who looks again soon: a term that is in force already is left to who is writing just now, however long that takes.
-func (m *Memory) Remind(term uint64, primary string) error {
+// TryRecordTerm is like RecordTerm but is meant for callers that retry soon. If the term is already in effect and another write is in progress, it returns without waiting.
+func (m *Store) TryRecordTerm(term uint64, primary string) error {
 	if m.State().Term >= term {
-		if !m.saving.TryLock() {
+		if !m.saveMu.TryLock() {
 			return nil
 		}
-		m.saving.Unlock()
+		m.saveMu.Unlock()
 	}
-	return m.Learn(term, primary)
+	return m.RecordTerm(term, primary)
 }
 
-// ErrEnded says that something was ended since whoever wanted to take an ending back had decided to.
-var ErrEnded = errors.New("this tablet was told to end a reign since")
+// ErrRevokedAgain means that Revoke was called again after the caller decided to undo an earlier revocation.
+var ErrRevokedAgain = errors.New("a newer request has asked this tablet to end the primary term")
 
-// TakeBack is Change for an edit that takes endings back: it is not made, and fails with ErrEnded, if there were others since the
-// number of them was asked for, by Endings. Whoever was told of those counts on them, and they may be of the same term.
-func (m *Memory) TakeBack(endings uint64, edit func(*State)) error {
-	ended := false
-	err := m.Change(func(s *State) {
-		if ended = m.endings != endings; !ended {
+// UndoRevoke is like Update for an edit that undoes Revoke. The caller passes the count from Revocations. If Revoke has been called since, the edit is skipped and ErrRevokedAgain is returned, because another reparent, possibly in the same term, relies on that revocation.
+func (m *Store) UndoRevoke(revocations uint64, edit func(*State)) error {
+	revoked := false
+	err := m.Update(func(s *State) {
+		if revoked = m.revocations != revocations; !revoked {
 			edit(s)
 		}
 	})
-	if err == nil && ended {
-		return ErrEnded
+	if err == nil && revoked {
+		return ErrRevokedAgain
 	}
 	return err
 }
 
-// Owed returns what the server had received and may have lost: see State.Debt.
-func (m *Memory) Owed() (had string, term uint64) {
+// RequiredPosition returns State.RequiredPosition and the term in which it was recorded.
+func (m *Store) RequiredPosition() (position string, term uint64) {
 	s := m.State()
-	return s.Debt, s.DebtTerm
+	return s.RequiredPosition, s.RequiredPositionTerm
 }
 
-// Owe remembers that; empty is nothing.
-func (m *Memory) Owe(had string) error {
-	if s := m.State(); s.Debt == had && (had == "" || s.DebtTerm == s.Term) {
-		return nil // it need not wait for who is writing just now
+// SetRequiredPosition persists the required position. An empty position clears it.
+func (m *Store) SetRequiredPosition(position string) error {
+	if s := m.State(); s.RequiredPosition == position && (position == "" || s.RequiredPositionTerm == s.Term) {
+		return nil // unchanged; do not wait for a concurrent write
 	}
-	return m.Change(func(s *State) { s.Debt, s.DebtTerm, s.Emptied = had, s.Term, s.Emptied && had != "" })
+	return m.Update(func(s *State) {
+		s.RequiredPosition, s.RequiredPositionTerm, s.DataLost = position, s.Term, s.DataLost && position != ""
+	})
 }
 
-// Emptied returns State.Emptied.
-func (m *Memory) Emptied() bool { return m.State().Emptied }
+// DataLost returns State.DataLost.
+func (m *Store) DataLost() bool { return m.State().DataLost }
 
-// Start returns State.Start.
-func (m *Memory) Start() string { return m.State().Start }
+// ServerStartTime returns State.ServerStartTime.
+func (m *Store) ServerStartTime() string { return m.State().ServerStartTime }
 
-// Started remembers it.
-func (m *Memory) Started(at string) error { return m.Change(func(s *State) { s.Start = at }) }
-
-// Resume takes back all endings, as TakeBack does.
-func (m *Memory) Resume(endings uint64) error {
-	return m.TakeBack(endings, func(s *State) { s.HeldPlus1, s.DemotedTerm, s.RevokedTerm = 0, 0, 0 })
+// SetServerStartTime persists State.ServerStartTime.
+func (m *Store) SetServerStartTime(at string) error {
+	return m.Update(func(s *State) { s.ServerStartTime = at })
 }
 
-// Change edits the memory and writes it down before it is in force. The edit may be made more than once.
-func (m *Memory) Change(edit func(*State)) error {
-	m.saving.Lock()
-	defer m.saving.Unlock()
+// Resume clears the demotion, the receiver hold and the revoked term by calling UndoRevoke.
+func (m *Store) Resume(revocations uint64) error {
+	return m.UndoRevoke(revocations, func(s *State) { s.HeldPlus1, s.DemotedTerm, s.RevokedTerm = 0, 0, 0 })
+}
+
+// Update applies edit and writes the result to disk before it takes effect. edit may be called more than once.
+func (m *Store) Update(edit func(*State)) error {
+	m.saveMu.Lock()
+	defer m.saveMu.Unlock()
 	for {
-		before, next, endings, same := m.edited(edit)
+		before, next, revocations, same := m.prepare(edit)
 		if same {
 			return nil
 		}
 		if err := m.save(next); err != nil {
 			return err
 		}
-		if m.saved(before, next, endings) {
+		if m.commit(before, next, revocations) {
 			return nil
 		}
 	}
 }
 
-// edited returns what is in force, what an edit makes of it, after how many endings, and whether that is written down already.
-func (m *Memory) edited(edit func(*State)) (before, next State, endings uint64, same bool) {
+// prepare returns the current state, the edited state and the revocation count. same is true if there is nothing to write.
+func (m *Store) prepare(edit func(*State)) (before, next State, revocations uint64, same bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before, next = m.state, m.state
 	edit(&next)
-	return before, next, m.endings, next == before && !m.unsaved
+	return before, next, m.revocations, next == before && !m.dirty
 }
 
-// saved puts in force what was written down, unless something has ended in the meantime, if only what had ended before: then the edit is to
-// be made anew.
-func (m *Memory) saved(before, next State, endings uint64) bool {
+// commit puts a written state into effect. It returns false if the state changed or Revoke was called during the write, even with no effect. The caller must then apply the edit again.
+func (m *Store) commit(before, next State, revocations uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.state != before || m.endings != endings {
+	if m.state != before || m.revocations != revocations {
 		return false
 	}
-	m.state, m.unsaved = next, false
+	m.state, m.dirty = next, false
 	return true
 }

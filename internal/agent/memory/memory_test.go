@@ -17,115 +17,114 @@ func TestState(t *testing.T) {
 	if err := want.save(dir); err != nil {
 		t.Fatal(err)
 	}
-	want.RevokedTerm = 7 // an agent of 0.1 does not note it
+	want.RevokedTerm = 7 // release 0.1 does not record it
 	if got, err := load(dir); err != nil || got != want {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	if !want.Demoted(7) || want.Demoted(8) || !want.Held(7) || want.Held(8) || (State{}).Demoted(0) || (State{}).Held(0) {
-		t.Error("what was told in a term must hold in it and no longer")
+	if !want.Demoted(7) || want.Demoted(8) || !want.ReceiverHeld(7) || want.ReceiverHeld(8) || (State{}).Demoted(0) || (State{}).ReceiverHeld(0) {
+		t.Error("a demotion or receiver hold must apply in its term and not in later ones")
 	}
 }
 
-// TestEnding has a reign end while the agent's disk takes nothing: it holds at once, does not keep others from what the agent knows, and
-// is written down in the end together with what came meanwhile.
-func TestEnding(t *testing.T) {
+// TestRevokeDuringStalledWrite verifies that a demotion takes effect immediately on a stalled disk, does not block reads, and is eventually persisted together with concurrent changes.
+func TestRevokeDuringStalledWrite(t *testing.T) {
 	dir := t.TempDir()
 	m, err := Open(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Change(func(s *State) { s.Term = 3 }); err != nil {
+	if err := m.Update(func(s *State) { s.Term = 3 }); err != nil {
 		t.Fatal(err)
 	}
-	stalled, moves := make(chan struct{}), make(chan struct{})
-	save, stall := m.save, sync.OnceFunc(func() { close(stalled); <-moves })
+	stalled, unblock := make(chan struct{}), make(chan struct{})
+	save, stall := m.save, sync.OnceFunc(func() { close(stalled); <-unblock })
 	m.save = func(s State) error { stall(); return save(s) }
 	seen, ended := make(chan error, 1), make(chan error, 1)
-	go func() { seen <- m.Change(func(st *State) { st.Term = 4 }) }()
+	go func() { seen <- m.Update(func(st *State) { st.Term = 4 }) }()
 	<-stalled
-	go func() { ended <- m.End(func(st *State) { st.DemotedTerm = 3 }) }()
+	go func() { ended <- m.Revoke(func(st *State) { st.DemotedTerm = 3 }) }()
 	for deadline := time.Now().Add(30 * time.Second); !m.State().Demoted(3); runtime.Gosched() {
 		if time.Now().After(deadline) {
-			t.Fatal("the reign does not end while the disk stalls")
+			t.Fatal("the demotion did not take effect while the disk was stalled")
 		}
 	}
 	select {
 	case err := <-ended:
-		t.Fatalf("it is told as written down: %v", err)
+		t.Fatalf("Revoke returned before the state was persisted: %v", err)
 	default:
 	}
-	close(moves)
+	close(unblock)
 	if err := errors.Join(<-seen, <-ended); err != nil {
 		t.Fatal(err)
 	}
 	if st, err := load(dir); err != nil || st != (State{Term: 4, DemotedTerm: 3}) {
-		t.Errorf("written down: %+v, %v", st, err)
+		t.Errorf("persisted state: %+v, %v", st, err)
 	}
 }
 
-// TestResume takes endings back, unless there was another since it was decided to.
+// TestResume verifies that Resume undoes revocations unless a newer one has occurred.
 func TestResume(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n, last := m.Endings(); n != 0 || last.IsZero() {
-		t.Errorf("at the start: %d endings, the last at %v", n, last)
+	if n, last := m.Revocations(); n != 0 || last.IsZero() {
+		t.Errorf("at the start: %d revocations, the last at %v", n, last)
 	}
 	ended := State{Term: 3, HeldPlus1: 4, RevokedTerm: 3}
-	if err := m.End(func(s *State) { *s = ended }); err != nil {
+	if err := m.Revoke(func(s *State) { *s = ended }); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Resume(0); !errors.Is(err, ErrEnded) || m.State() != ended {
-		t.Errorf("another has ended it since: %v, %+v", err, m.State())
+	if err := m.Resume(0); !errors.Is(err, ErrRevokedAgain) || m.State() != ended {
+		t.Errorf("after a newer revocation: %v, %+v", err, m.State())
 	}
 	if err := m.Resume(1); err != nil || m.State() != (State{Term: 3}) {
 		t.Errorf("%v, %+v", err, m.State())
 	}
 }
 
-// TestEndedAgain: an ending that changes nothing counts all the same. What was about to take an earlier one back meanwhile does not.
-func TestEndedAgain(t *testing.T) {
+// TestRepeatedRevokeBlocksUndo verifies that a Revoke call that changes nothing still cancels a concurrent undo.
+func TestRepeatedRevokeBlocksUndo(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	end := func() {
 		t.Helper()
-		if err := m.End(func(s *State) { s.Term, s.DemotedTerm = 3, 3 }); err != nil {
+		if err := m.Revoke(func(s *State) { s.Term, s.DemotedTerm = 3, 3 }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	end()
-	seen, _ := m.Endings()
-	before, next, endings, _ := m.edited(func(s *State) { s.DemotedTerm = 0 })
-	end() // while that is being written down
-	if m.saved(before, next, endings) || !m.State().Demoted(3) {
-		t.Errorf("what was taken back is in force: %+v", m.State())
+	seen, _ := m.Revocations()
+	before, next, revocations, _ := m.prepare(func(s *State) { s.DemotedTerm = 0 })
+	end() // while the undo is being written
+	if m.commit(before, next, revocations) || !m.State().Demoted(3) {
+		t.Errorf("the undo took effect: %+v", m.State())
 	}
-	if err := m.TakeBack(seen, func(s *State) { s.DemotedTerm = 0 }); !errors.Is(err, ErrEnded) || !m.State().Demoted(3) {
+	if err := m.UndoRevoke(seen, func(s *State) { s.DemotedTerm = 0 }); !errors.Is(err, ErrRevokedAgain) || !m.State().Demoted(3) {
 		t.Errorf("%v, %+v", err, m.State())
 	}
 }
 
-// TestRemindDoesNotWait: a term that is known needs nothing of a disk that takes nothing.
-func TestRemindDoesNotWait(t *testing.T) {
+// TestTryRecordTermDoesNotWait verifies that recording a known term does not block on a stalled disk.
+func TestTryRecordTermDoesNotWait(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Learn(3, ""); err != nil {
+	if err := m.RecordTerm(3, ""); err != nil {
 		t.Fatal(err)
 	}
-	m.saving.Lock() // somebody writes
-	defer m.saving.Unlock()
-	if err := m.Remind(3, "shop/0/zone1-1"); err != nil {
+	m.saveMu.Lock() // simulate a write in progress
+	defer m.saveMu.Unlock()
+	if err := m.TryRecordTerm(3, "shop/0/zone1-1"); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestRemembersWhoReigns: a newer term is known before its primary is, an older record changes nothing, and another shard's primary is none.
-func TestRemembersWhoReigns(t *testing.T) {
+// TestPersistsPrimary verifies that a term can be recorded before its primary, that older terms are ignored, and that another shard's primary is not returned.
+func TestPersistsPrimary(t *testing.T) {
 	dir := t.TempDir()
 	m, err := Open(dir)
 	if err != nil {
@@ -135,7 +134,7 @@ func TestRemembersWhoReigns(t *testing.T) {
 		term          uint64
 		primary, want string
 	}{{2, "a", "a"}, {2, "", "a"}, {1, "b", "a"}, {3, "", ""}, {3, "c", "c"}} {
-		if err := m.Learn(step.term, Lord("shop", "0", step.primary)); err != nil {
+		if err := m.RecordTerm(step.term, PrimaryID("shop", "0", step.primary)); err != nil {
 			t.Fatal(err)
 		}
 		again, err := Open(dir)
@@ -152,18 +151,18 @@ func TestRemembersWhoReigns(t *testing.T) {
 	}
 }
 
-// TestOweAgain: what is lost in a later term is not forgotten with that term's beginning.
-func TestOweAgain(t *testing.T) {
+// TestRequiredPositionTermAdvances verifies that setting the same required position in a later term updates its term, so that the start of that term does not clear it.
+func TestRequiredPositionTermAdvances(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for term := range uint64(3) {
-		if err := errors.Join(m.Learn(term, ""), m.Owe("?")); err != nil {
+		if err := errors.Join(m.RecordTerm(term, ""), m.SetRequiredPosition("?")); err != nil {
 			t.Fatal(err)
 		}
-		if had, of := m.Owed(); had != "?" || of != term {
-			t.Errorf("in term %d it owes %q of term %d", term, had, of)
+		if position, recordedTerm := m.RequiredPosition(); position != "?" || recordedTerm != term {
+			t.Errorf("in term %d the required position is %q from term %d", term, position, recordedTerm)
 		}
 	}
 }

@@ -25,99 +25,101 @@ import (
 )
 
 const (
-	// mostFeeds change feeds may be open, and each keeps feedAhead bytes that it has read and as many that it sends: 128 MB.
-	mostFeeds, feedAhead = 32, 2 << 20
-	// feedBeat is how often a feed says where it is while nothing happens.
-	feedBeat = 500 * time.Millisecond
-	// mostUndone is how much is remembered of what large transactions took back.
-	mostUndone = 1000
+	// At most maxFeeds change feeds can be open. Each buffers feedReadAheadBytes for reading and as much for sending, 128 MB in total.
+	maxFeeds, feedReadAheadBytes = 32, 2 << 20
+	// feedHeartbeatInterval is how often an idle feed reports its position.
+	feedHeartbeatInterval = 500 * time.Millisecond
+	// maxRolledBackRanges limits how many rolled-back ranges of large transactions are retained.
+	maxRolledBackRanges = 1000
 )
 
-// errNoPrimary says that a feed must go on elsewhere.
-var errNoPrimary = errors.New("the tablet is not its shard's primary")
+// errNotPrimary indicates that the client must resume the feed on another tablet.
+var errNotPrimary = errors.New("the tablet is not its shard's primary")
 
-// Handler is the service of change feeds, and its path.
-func (m *Mover) Handler() (string, http.Handler) { return changev1connect.NewChangeServiceHandler(m) }
+// Handler returns the path and the HTTP handler of the change feed service.
+func (m *Streamer) Handler() (string, http.Handler) {
+	return changev1connect.NewChangeServiceHandler(m)
+}
 
-// ReadChanges implements the API. Its errors are FailedPrecondition where asking again does not help.
-func (m *Mover) ReadChanges(ctx context.Context, req *connect.Request[changev1.ReadChangesRequest], out *connect.ServerStream[changev1.ReadChangesResponse]) error {
+// ReadChanges implements the ReadChanges RPC. It returns FailedPrecondition for errors that are not retryable.
+func (m *Streamer) ReadChanges(ctx context.Context, req *connect.Request[changev1.ReadChangesRequest], out *connect.ServerStream[changev1.ReadChangesResponse]) error {
 	select {
-	case m.feeds <- struct{}{}:
-		defer func() { <-m.feeds }()
+	case m.feedSlots <- struct{}{}:
+		defer func() { <-m.feedSlots }()
 	default:
-		return connect.NewError(connect.CodeResourceExhausted, fmt.Errorf("%d change feeds are open on this tablet already", mostFeeds))
+		return connect.NewError(connect.CodeResourceExhausted, fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
 	}
 	err := m.readChanges(ctx, req.Msg, out.Send)
-	if undone, ok := errors.AsType[*feed.UndoneError](err); ok {
+	if rolledBack, ok := errors.AsType[*feed.RollbackError](err); ok {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.undone = slices.Concat(m.undone[max(0, len(m.undone)-mostUndone):], undone.Undone)
+		m.rolledBack = slices.Concat(m.rolledBack[max(0, len(m.rolledBack)-maxRolledBackRanges):], rolledBack.Ranges)
 	}
-	if neverHeals(err) || errors.Is(err, change.ErrFilter) || errors.Is(err, event.ErrUndefined) {
+	if isPermanent(err) || errors.Is(err, change.ErrFilter) || errors.Is(err, event.ErrUndefined) {
 		return connect.NewError(connect.CodeFailedPrecondition, err)
 	}
 	return connect.NewError(connect.CodeUnavailable, err)
 }
 
-// readChanges sends changes until something fails.
-func (m *Mover) readChanges(ctx context.Context, want *changev1.ReadChangesRequest, send func(*changev1.ReadChangesResponse) error) error {
-	if !m.reads() {
-		return errNoPrimary
+// readChanges streams changes until an error occurs.
+func (m *Streamer) readChanges(ctx context.Context, req *changev1.ReadChangesRequest, send func(*changev1.ReadChangesResponse) error) error {
+	if !m.canStream() {
+		return errNotPrimary
 	}
-	from, err := m.beginning(ctx, want)
+	from, err := m.startPosition(ctx, req)
 	if err != nil {
 		return err
 	}
-	filter, err := change.NewFilter(want, func(database, table string) (*move.Table, error) { return m.describe(ctx, database, table) })
+	filter, err := change.NewFilter(req, func(database, table string) (*move.Table, error) { return m.describeTable(ctx, database, table) })
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
-	undone := m.undone
+	rolledBack := m.rolledBack
 	m.mu.Unlock()
-	f, err := feed.Open(ctx, feed.Config[change.Kept]{Dial: m.dialSource, From: from, ServerID: m.readerID(), Hub: m.hub, Keep: filter.Keep, Ahead: feedAhead, Undone: undone})
+	f, err := feed.Open(ctx, feed.Config[change.Changes]{Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode, ReadAhead: feedReadAheadBytes, RolledBack: rolledBack})
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	beat := time.AfterFunc(feedBeat, f.Wake)
-	defer beat.Stop()
-	s := sender{send: send, filter: filter, tally: feed.NewTally(from)}
-	for txns := []feed.Txn[change.Kept](nil); err == nil; txns, err = f.Next(ctx) {
-		if !m.reads() { // what a server commits after its reign may be nobody else's
-			return errNoPrimary
+	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
+	defer heartbeat.Stop()
+	s := feedSender{send: send, filter: filter, tracker: feed.NewTracker(from)}
+	for txns := []feed.Txn[change.Changes](nil); err == nil; txns, err = f.Next(ctx) {
+		if !m.canStream() { // commits after the primary term may be errant
+			return errNotPrimary
 		}
-		if err := s.pass(txns); err != nil {
+		if err := s.sendTxns(txns); err != nil {
 			return err
 		}
-		beat.Reset(feedBeat)
+		heartbeat.Reset(feedHeartbeatInterval)
 	}
 	return err
 }
 
-// beginning is the position behind which changes are wanted.
-func (m *Mover) beginning(ctx context.Context, want *changev1.ReadChangesRequest) (gtid.Position, error) {
+// startPosition returns the GTID position after which the feed starts.
+func (m *Streamer) startPosition(ctx context.Context, req *changev1.ReadChangesRequest) (gtid.Position, error) {
 	conn, err := m.dialSource(ctx)
 	if err != nil {
 		return gtid.Position{}, err
 	}
 	defer conn.Close()
-	now, err := feed.Position(ctx, conn)
-	if err != nil || want.Position == nil {
-		return now, err
+	current, err := feed.Position(ctx, conn)
+	if err != nil || req.Position == nil {
+		return current, err
 	}
-	from, err := gtid.Parse(now.Family(), want.GetPosition())
+	from, err := gtid.Parse(current.Flavor(), req.GetPosition())
 	if err != nil {
-		return from, fmt.Errorf("%w: the position: %w", change.ErrFilter, err)
+		return from, fmt.Errorf("%w: parse position: %w", change.ErrFilter, err)
 	}
-	if now.Contains(from).IsFalse() {
-		return from, fmt.Errorf("the server is at %.200s: %w", now, dump.ErrDiverged)
+	if current.Contains(from).IsFalse() {
+		return from, fmt.Errorf("the server is at %.200s: %w", current, dump.ErrDiverged)
 	}
 	return from, nil
 }
 
-// describe says how a table is now; nil if there is none.
-func (m *Mover) describe(ctx context.Context, database, table string) (*move.Table, error) {
+// describeTable returns the current definition of a table, or nil if the table does not exist.
+func (m *Streamer) describeTable(ctx context.Context, database, table string) (*move.Table, error) {
 	conn, err := m.dialSource(ctx)
 	if err != nil {
 		return nil, err
@@ -133,31 +135,31 @@ func (m *Mover) describe(ctx context.Context, database, table string) (*move.Tab
 	return nil, err
 }
 
-// sender makes responses of transactions.
-type sender struct {
-	send   func(*changev1.ReadChangesResponse) error
-	filter *change.Filter
-	tally  *feed.Tally
-	// within says that the rest of the last transaction is still to come; sent is when the last response was.
-	within bool
-	sent   time.Time
+// feedSender converts binlog transactions into change feed responses.
+type feedSender struct {
+	send    func(*changev1.ReadChangesResponse) error
+	filter  *change.Filter
+	tracker *feed.Tracker
+	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last response.
+	inTxn    bool
+	lastSent time.Time
 }
 
-// pass sends what is wanted of transactions, and now and then where the feed is. A response ends where a successor is named.
-func (s *sender) pass(txns []feed.Txn[change.Kept]) error {
+// sendTxns sends the changes that match the filter, and periodically the feed's position. A transaction that names a successor shard ends the current response.
+func (s *feedSender) sendTxns(txns []feed.Txn[change.Changes]) error {
 	out := &changev1.ReadChangesResponse{}
 	for _, t := range txns {
 		next := &changev1.Transaction{Committed: timestamppb.New(t.Time), Rows: t.Rows.Rows, More: proto.Bool(t.More)}
 		for _, q := range t.Statements {
-			if s.filter.Concerns(q.Database, q.Text) {
+			if s.filter.MatchesStatement(q.Database, q.Text) {
 				next.Statements = append(next.Statements, strings.ToValidUTF8(q.Text, "\uFFFD"))
 			}
 		}
-		if s.within || len(next.Rows)+len(next.Statements) > 0 {
-			out.Transactions, s.within = append(out.Transactions, next), t.More
+		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
+			out.Transactions, s.inTxn = append(out.Transactions, next), t.More
 		}
 		if !t.More {
-			s.tally.Add(t.ID)
+			s.tracker.Add(t.ID)
 		}
 		if out.Successor = t.Rows.Successor; out.Successor != nil {
 			if err := s.flush(out); err != nil {
@@ -166,20 +168,20 @@ func (s *sender) pass(txns []feed.Txn[change.Kept]) error {
 			out = &changev1.ReadChangesResponse{}
 		}
 	}
-	if len(out.Transactions) == 0 && time.Since(s.sent) < feedBeat {
+	if len(out.Transactions) == 0 && time.Since(s.lastSent) < feedHeartbeatInterval {
 		return nil
 	}
 	return s.flush(out)
 }
 
-func (s *sender) flush(out *changev1.ReadChangesResponse) error {
-	if !s.within {
-		now, err := s.tally.Position()
+func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {
+	if !s.inTxn {
+		current, err := s.tracker.Position()
 		if err != nil {
 			return err
 		}
-		out.Position = proto.String(now.String())
+		out.Position = proto.String(current.String())
 	}
-	s.sent = time.Now()
+	s.lastSent = time.Now()
 	return s.send(out)
 }

@@ -1,8 +1,6 @@
-// Package mover runs the streams of rows that leave this tablet's shard, while the tablet reigns: the topology says which there are, and is asked again each time
-// that a stream is taken up. What streams into the shard have left there, and nobody knows any more, it removes. It also answers change feeds, from the same reader of the log.
+// Package streamer runs the row streams that leave this tablet's shard while the tablet is primary. It reads the set of streams from the topology and checks the topology again each time a stream resumes. It also removes orphaned objects left by streams into the shard, and serves change feeds from the same binlog reader.
 //
-// It decides neither what is moved nor when other shards serve. It never writes to the targets of a movement that was stopped: a target refuses
-// who has lost its stream, whatever that one believes.
+// Workflows decide what to move and when to switch traffic. The streamer cannot write to the targets of a stopped movement, because a target rejects writes from a former owner of a stream.
 package mover
 
 import (
@@ -32,81 +30,79 @@ import (
 )
 
 const (
-	// lookEvery is the pause between two looks whether the tablet reigns: nothing else tells.
-	lookEvery = 250 * time.Millisecond
-	// retryFirst and retryMost bound the pause after a failure, hopeless is the one after an error that nothing but a person cures.
-	retryFirst, retryMost, hopeless = 50 * time.Millisecond, 5 * time.Second, 30 * time.Second
-	// firstReader is the server id of the first stream's reader, far above the numbers of tablets; the others follow.
-	firstReader, readers = 4_200_000_000, 90_000_000
+	// pollInterval is how often the streamer checks whether the tablet is primary. There is no notification for this.
+	pollInterval = 250 * time.Millisecond
+	// minRetryDelay and maxRetryDelay bound the backoff after a failure. permanentErrorDelay applies after an error that needs manual intervention.
+	minRetryDelay, maxRetryDelay, permanentErrorDelay = 50 * time.Millisecond, 5 * time.Second, 30 * time.Second
+	// firstReaderID is the start of the server_id range for binlog readers. It is far above the server IDs of tablets.
+	firstReaderID, readerIDCount = 4_200_000_000, 90_000_000
 )
 
-// Config says for whom a mover works.
+// Config configures a Streamer.
 type Config struct {
 	Keyspace, Shard string
 	Topo            *topo.Topo
-	// Source opens a session on the tablet's own server as its administrator, who stays connected while applications are cut off.
-	Source func(ctx context.Context, initial []string) (*client.Conn, error)
-	// Tidy opens one to write there. Its account must be one that a server holds back which is read-only: a reign may end at any moment, and what is written after its last
-	// position would be the server's own for ever. MariaDB lets an administrator write.
-	Tidy func(ctx context.Context, initial []string) (*client.Conn, error)
+	// DialSource opens a session on the local server with the admin account, which stays connected when application sessions are killed.
+	DialSource func(ctx context.Context, initial []string) (*client.Conn, error)
+	// DialCleanup opens a session for writing to the local server. Its account must be subject to read_only, which on MariaDB the admin account is not. The primary term can end at any time, and a write after its final position would be an errant transaction.
+	DialCleanup func(ctx context.Context, initial []string) (*client.Conn, error)
 	// Login is the account for other shards' servers.
 	Login credentials.Login
-	// Reigns says whether the tablet is the open primary of its shard now, HandsOver whether its reign was ended by a call and nobody else's has begun: then the rest
-	// of what was written here is still to be moved.
-	Reigns, HandsOver func() bool
-	// Agent is the way to another tablet's agent.
+	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent reports whether the tablet was demoted on request and no other tablet has been promoted yet. In that state the rest of its binlog must still be streamed.
+	IsPrimary, InPlannedReparent func() bool
+	// Agent returns a client for another tablet's agent.
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	Log   *slog.Logger
 }
 
-// Mover runs streams. Make it with New and let it work with Run.
-type Mover struct {
+// Streamer runs the outgoing streams of a shard. Create it with New and start it with Run.
+type Streamer struct {
 	cfg Config
 
-	// gates says that tables of this shard may be moved, and so closed.
-	gates atomic.Bool
+	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which can block writes to its tables.
+	mayHaveWriteBlocks atomic.Bool
 
-	// hub is the one reader of the server's log for all streams and feeds; number counts those who have needed an id for reading it.
-	hub    *dump.Hub
-	number atomic.Uint32
-	// feeds has a place for each change feed that is open.
-	feeds chan struct{}
+	// hub is the binlog reader shared by all streams and feeds. readerSeq counts the server IDs assigned to readers.
+	hub       *dump.Hub
+	readerSeq atomic.Uint32
+	// feedSlots is a semaphore that limits the number of open change feeds.
+	feedSlots chan struct{}
 
 	mu      sync.Mutex
 	streams map[string]*stream
-	// undone is what change feeds leave out.
-	undone []feed.Undone
+	// rolledBack lists the rolled-back events that change feeds skip.
+	rolledBack []feed.RolledBackRange
 }
 
-// New makes a mover that runs nothing yet.
-func New(cfg Config) *Mover {
-	m := &Mover{cfg: cfg, streams: map[string]*stream{}, feeds: make(chan struct{}, mostFeeds)}
-	m.hub = feed.NewHub(m.dialSource, m.readerID)
+// New creates a Streamer without starting it.
+func New(cfg Config) *Streamer {
+	m := &Streamer{cfg: cfg, streams: map[string]*stream{}, feedSlots: make(chan struct{}, maxFeeds)}
+	m.hub = feed.NewHub(m.dialSource, m.nextReaderID)
 	return m
 }
 
-// dialSource opens a session on the tablet's own server for packages of move.
-func (m *Mover) dialSource(ctx context.Context) (*client.Conn, error) {
-	return m.cfg.Source(ctx, move.Session())
+// dialSource opens a session on the local server, initialized with move.SessionSQL.
+func (m *Streamer) dialSource(ctx context.Context) (*client.Conn, error) {
+	return m.cfg.DialSource(ctx, move.SessionSQL())
 }
 
-// readerID is a server id for one more reader of the log.
-func (m *Mover) readerID() uint32 { return firstReader + m.number.Add(1)%readers }
+// nextReaderID returns a server_id for a new binlog reader.
+func (m *Streamer) nextReaderID() uint32 { return firstReaderID + m.readerSeq.Add(1)%readerIDCount }
 
-// Run works until ctx ends.
-func (m *Mover) Run(ctx context.Context) {
-	views := m.cfg.Topo.WatchMovements(ctx)
-	tick := time.NewTicker(lookEvery)
+// Run runs streams and background cleanup until ctx is done.
+func (m *Streamer) Run(ctx context.Context) {
+	updates := m.cfg.Topo.WatchMovements(ctx)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	var work sync.WaitGroup
-	defer work.Wait()
-	work.Go(func() { m.tidy(ctx) })
-	work.Go(func() { m.finish(ctx) })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.cleanupLoop(ctx) })
+	wg.Go(func() { m.indexBuildLoop(ctx) })
 	var list []*reshardv1.Movement
 	known := false
 	for {
 		select {
-		case v, ok := <-views:
+		case v, ok := <-updates:
 			if !ok {
 				<-ctx.Done()
 				return
@@ -117,29 +113,29 @@ func (m *Mover) Run(ctx context.Context) {
 			return
 		}
 		if known {
-			m.arrange(ctx, &work, list)
+			m.reconcile(ctx, &wg, list)
 		}
 	}
 }
 
-// arrange lets those streams run that are to run, and no others.
-func (m *Mover) arrange(ctx context.Context, work *sync.WaitGroup, list []*reshardv1.Movement) {
-	m.gates.Store(slices.ContainsFunc(list, func(mv *reshardv1.Movement) bool {
-		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.here)
+// reconcile starts and stops streams to match the movements in list.
+func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*reshardv1.Movement) {
+	m.mayHaveWriteBlocks.Store(slices.ContainsFunc(list, func(mv *reshardv1.Movement) bool {
+		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard)
 	}))
 	wanted := map[string]*stream{}
-	if m.reads() {
+	if m.canStream() {
 		for _, mv := range list {
-			source := slices.IndexFunc(mv.GetSources(), m.here)
+			source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
 			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
-				wanted[move.StreamID(mv, source)] = &stream{Mover: m, movement: mv, source: source}
+				wanted[move.StreamID(mv, source)] = &stream{Streamer: m, movement: mv, source: source}
 			}
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, s := range m.streams {
-		if wanted[id] == nil || !alike(wanted[id].movement, s.movement) {
+		if wanted[id] == nil || !sameMovement(wanted[id].movement, s.movement) {
 			s.stop()
 			delete(m.streams, id)
 		}
@@ -148,95 +144,95 @@ func (m *Mover) arrange(ctx context.Context, work *sync.WaitGroup, list []*resha
 		if m.streams[id] != nil {
 			continue
 		}
-		s.reader = m.readerID()
-		running, stop := context.WithCancel(ctx)
+		s.serverID = m.nextReaderID()
+		streamCtx, stop := context.WithCancel(ctx)
 		s.stop, m.streams[id] = stop, s
-		work.Go(func() { s.run(running) })
+		wg.Go(func() { s.run(streamCtx) })
 	}
 }
 
-// alike says whether a stream may go on after a change of what is moved: not if that is another workflow's by now, which has the name of one that was cancelled.
-func alike(a, b *reshardv1.Movement) bool {
-	moves := func(m *reshardv1.Movement) *reshardv1.Movement {
+// sameMovement reports whether a stream can keep running after its movement record changed from a to b. It cannot if, for example, a new workflow has reused the name of a canceled one.
+func sameMovement(a, b *reshardv1.Movement) bool {
+	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
 		return &reshardv1.Movement{Leg: m.Leg, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
 	}
-	return proto.Equal(moves(a), moves(b))
+	return proto.Equal(spec(a), spec(b))
 }
 
-// reads says whether this tablet's server is the one to read.
-func (m *Mover) reads() bool { return m.cfg.Reigns() || m.cfg.HandsOver() }
+// canStream reports whether streams should read from this tablet's server.
+func (m *Streamer) canStream() bool { return m.cfg.IsPrimary() || m.cfg.InPlannedReparent() }
 
-// Report says how the streams are.
-func (m *Mover) Report() *tabletv1.StreamsStatus {
+// Report returns the status of all streams.
+func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := &tabletv1.StreamsStatus{}
 	for _, s := range m.streams {
-		out.List = append(out.List, s.told.report(s.movement))
+		out.List = append(out.List, s.status.report(s.movement))
 	}
 	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int { return cmpText(a.GetWorkflow(), b.GetWorkflow()) })
 	return out
 }
 
-// stream is one stream to all its targets.
+// stream sends the rows of one source shard to all of its targets.
 type stream struct {
-	*Mover
+	*Streamer
 	movement *reshardv1.Movement
 	source   int
-	reader   uint32
+	serverID uint32
 	stop     context.CancelFunc
-	// undone is what the stream leaves out, since transactions of the source took it back.
-	undone []feed.Undone
+	// rolledBack lists the events that the stream skips because their source transaction rolled them back.
+	rolledBack []feed.RolledBackRange
 
-	told told
+	status streamStatus
 }
 
-// errStopped says that the topology does not want the stream any more.
+// errStopped indicates that the stream is no longer marked as running in the topology.
 var errStopped = errors.New("the stream was stopped")
 
-// never are errors that trying again does not cure.
-var never = []error{
-	copy.ErrAltered, copy.ErrNoKey, copy.ErrNowhere, move.ErrUnlike, feed.ErrPrepared, feed.ErrRolledBack, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
+// permanentErrors lists the errors that a retry cannot fix.
+var permanentErrors = []error{
+	copy.ErrAltered, copy.ErrNoKey, copy.ErrUnroutable, move.ErrRowMismatch, feed.ErrPrepared, feed.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
 }
 
-func neverHeals(err error) bool {
-	return slices.ContainsFunc(never, func(e error) bool { return errors.Is(err, e) })
+func isPermanent(err error) bool {
+	return slices.ContainsFunc(permanentErrors, func(e error) bool { return errors.Is(err, e) })
 }
 
-// run keeps the stream going until ctx ends.
+// run runs the stream until ctx is done, restarting it with backoff after errors.
 func (s *stream) run(ctx context.Context) {
 	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetLeg())
 	log.Info("stream_begun", "targets", len(s.movement.GetTargets()))
-	pause := retryFirst
+	delay := minRetryDelay
 	for {
-		began := time.Now()
-		err := s.once(ctx)
+		start := time.Now()
+		err := s.runOnce(ctx)
 		if ctx.Err() != nil {
 			log.Info("stream_ended")
 			return
 		}
-		if errors.Is(err, copy.ErrAgain) {
+		if errors.Is(err, copy.ErrRestart) {
 			log.Info("stream_altered_table", obs.Err(err))
 			continue
 		}
-		if undone, ok := errors.AsType[*feed.UndoneError](err); ok {
-			s.undone = append(s.undone, undone.Undone...)
+		if rolledBack, ok := errors.AsType[*feed.RollbackError](err); ok {
+			s.rolledBack = append(s.rolledBack, rolledBack.Ranges...)
 		}
-		if time.Since(began) > retryMost {
-			pause = retryFirst
+		if time.Since(start) > maxRetryDelay {
+			delay = minRetryDelay
 		}
-		if s.told.fails(err) {
-			log.LogAttrs(ctx, slog.LevelWarn, "stream_stands_still", slog.Bool("never_heals", neverHeals(err)), obs.Err(err))
+		if s.status.setError(err) {
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_stands_still", slog.Bool("never_heals", isPermanent(err)), obs.Err(err))
 		}
-		if neverHeals(err) {
-			pause = hopeless
+		if isPermanent(err) {
+			delay = permanentErrorDelay
 		}
-		timer := time.NewTimer(pause)
+		timer := time.NewTimer(delay)
 		select {
 		case <-ctx.Done():
 			timer.Stop()
 		case <-timer.C:
 		}
-		pause = min(2*pause, retryMost)
+		delay = min(2*delay, maxRetryDelay)
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSameName: a movement that has the name of a cancelled one gets streams of its own, even if nobody has seen the time between the two.
-func TestSameName(t *testing.T) {
+// TestReusedWorkflowNameRestartsStream checks that a movement that reuses the name of a canceled one gets new streams, even if the streamer never observed the cancellation.
+func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 	end := func(shard string) *reshardv1.MovementEnd {
 		return &reshardv1.MovementEnd{Keyspace: proto.String("shop"), Shard: &shard, Database: proto.String("shop")}
 	}
@@ -27,10 +27,10 @@ func TestSameName(t *testing.T) {
 		return []*reshardv1.Movement{m}
 	}
 	for name, tt := range map[string]struct {
-		edit  func(*reshardv1.Movement)
-		fresh bool
+		edit        func(*reshardv1.Movement)
+		wantRestart bool
 	}{
-		"the same":       {func(*reshardv1.Movement) {}, false},
+		"unchanged":      {func(*reshardv1.Movement) {}, false},
 		"another speed":  {func(m *reshardv1.Movement) { m.FullSpeed = proto.Bool(true) }, false},
 		"another target": {func(m *reshardv1.Movement) { m.Targets[1] = end("80-c0") }, true},
 		"another source": {func(m *reshardv1.Movement) { m.Sources = append(m.Sources, end("1")) }, true},
@@ -38,12 +38,12 @@ func TestSameName(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := New(Config{
-				Keyspace: "shop", Shard: "0", Reigns: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
-				Source: func(context.Context, []string) (*client.Conn, error) { return nil, errors.New("no server") },
+				Keyspace: "shop", Shard: "0", IsPrimary: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
+				DialSource: func(context.Context, []string) (*client.Conn, error) { return nil, errors.New("no server") },
 			})
 			ctx, cancel := context.WithCancel(t.Context())
-			var work sync.WaitGroup
-			defer work.Wait()
+			var wg sync.WaitGroup
+			defer wg.Wait()
 			defer cancel()
 			only := func() *stream {
 				for _, s := range m.streams {
@@ -51,11 +51,11 @@ func TestSameName(t *testing.T) {
 				}
 				return nil
 			}
-			m.arrange(ctx, &work, movement(func(*reshardv1.Movement) {}))
+			m.reconcile(ctx, &wg, movement(func(*reshardv1.Movement) {}))
 			before := only()
-			m.arrange(ctx, &work, movement(tt.edit))
-			if after := only(); before == nil || len(m.streams) != 1 || (after != before) != tt.fresh {
-				t.Errorf("%d streams, the one of before goes on: %v", len(m.streams), after == before)
+			m.reconcile(ctx, &wg, movement(tt.edit))
+			if after := only(); before == nil || len(m.streams) != 1 || (after != before) != tt.wantRestart {
+				t.Errorf("got %d streams; previous stream still running: %v", len(m.streams), after == before)
 			}
 		})
 	}

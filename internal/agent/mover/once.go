@@ -33,87 +33,87 @@ import (
 func cmpText(a, b string) int { return strings.Compare(a, b) }
 
 const (
-	// leastSessions and mostSessions bound what sessions says.
-	leastSessions, mostSessions = 2, 8
-	// othersEvery is the pause between two looks how far other sources are.
-	othersEvery = time.Second
+	// minSessions and maxSessions bound the result of sessionCount.
+	minSessions, maxSessions = 2, 8
+	// otherSourcesPollInterval is how often the copy progress of other sources is polled.
+	otherSourcesPollInterval = time.Second
 )
 
-// sessions is how many read the rows of a copy, and how many write to all targets together, of which each has one at least: one for each two processors.
-func sessions() int { return min(max(runtime.GOMAXPROCS(0)/2, leastSessions), mostSessions) }
+// sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The same number of write sessions is divided among the targets, with at least one each.
+func sessionCount() int { return min(max(runtime.GOMAXPROCS(0)/2, minSessions), maxSessions) }
 
-// once connects, takes the stream up where it was, and goes on until something fails.
-func (s *stream) once(ctx context.Context) error {
+// runOnce connects, resumes the stream from its saved position and runs it until an error occurs.
+func (s *stream) runOnce(ctx context.Context) error {
 	source, err := s.dialSource(ctx)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
 	cfg := copy.Config{
-		Dial: s.dialSource, Readers: sessions(), ServerID: s.reader, Hub: s.hub, Undone: s.undone, Into: s.movement.GetTargets()[0].GetDatabase(), Allowed: s.allowed, Told: s.told.goes,
-		OnDDL: onDDL[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), Waits: s.told.waitsFor,
-		Finish: func(ctx context.Context) error { return s.indexes(ctx, source) },
+		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack, TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning, OnProgress: s.status.setProgress,
+		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
+		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
-	pacer := &pacer{stream: s, conn: source}
-	if cfg.Pace, cfg.Backlog = pacer.pace, pacer.backlog; s.movement.GetFullSpeed() {
-		cfg.Pace, cfg.Backlog = pacer.yield, nil
+	throttler := &throttler{stream: s, conn: source}
+	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy, throttler.throttleBacklog; s.movement.GetFullSpeed() {
+		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
 	}
 	defer func() {
 		for _, t := range cfg.Targets {
-			for _, c := range append(t.Lanes, t.Conn) {
-				_ = c.Close() // what was not committed is written again
+			for _, c := range append(t.ExtraConns, t.Conn) {
+				_ = c.Close() // uncommitted work is redone on resume
 			}
 		}
 	}()
-	places, err := move.TargetsOf(s.movement, s.source)
+	targetIndexes, err := move.TargetsOf(s.movement, s.source)
 	if err != nil {
 		return err
 	}
-	files := true
-	for _, i := range places {
-		takes, err := s.connect(ctx, &cfg, i, sessions()/len(places))
+	useLoadData := true
+	for _, i := range targetIndexes {
+		localInfile, err := s.connectTarget(ctx, &cfg, i, sessionCount()/len(targetIndexes))
 		if err != nil {
 			to := s.movement.GetTargets()[i]
-			return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
+			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 		}
-		files = files && takes
+		useLoadData = useLoadData && localInfile
 	}
-	described, database := source, s.movement.GetSources()[s.source].GetDatabase()
+	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copy.StopAtDDL {
-		described, database = cfg.Targets[0].Conn, cfg.Into
+		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
 	}
-	if cfg.Tables, err = s.tables(ctx, source, described, database); err != nil {
+	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database); err != nil {
 		return err
 	}
 	for i := range cfg.Tables {
-		if files {
-			cfg.Tables[i].Table = cfg.Tables[i].Filed()
+		if useLoadData {
+			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
 		}
 	}
 	err = copy.Run(ctx, cfg)
 	if ctx.Err() != nil && cfg.OnDDL == copy.ApplyDDL {
-		for _, i := range places {
-			s.endIndexes(ctx, s.movement.GetTargets()[i])
+		for _, i := range targetIndexes {
+			s.killIndexBuilds(ctx, s.movement.GetTargets()[i])
 		}
 	}
 	return err
 }
 
-// onDDL are the policies; any other one stops.
-var onDDL = map[reshardv1.OnDdl]copy.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copy.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copy.IgnoreDDL}
+// ddlPolicies maps API values to DDL policies. Any other value stops the stream at a DDL statement.
+var ddlPolicies = map[reshardv1.OnDdl]copy.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copy.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copy.IgnoreDDL}
 
-// connect adds a target of the movement to those of a copy, with its share of so many sessions, and says whether it takes rows as files. The caller closes the sessions, also after an error.
-func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, sessions int) (files bool, err error) {
-	to := s.movement.GetTargets()[at]
+// connectTarget opens this stream's share of the given number of sessions on a target and adds the target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the sessions, even after an error.
+func (s *stream) connectTarget(ctx context.Context, cfg *copy.Config, target, sessions int) (useLoadData bool, err error) {
+	to := s.movement.GetTargets()[target]
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
 		return false, err
 	}
 	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
-	t := copy.Target{Stream: move.StreamID(s.movement, s.source), Unnoted: grouped, Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) }}
-	for _, other := range into[at] {
+	t := copy.Target{Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped, Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) }}
+	for _, other := range into[target] {
 		if other != s.source {
-			t.Others = append(t.Others, move.StreamID(s.movement, other))
+			t.OtherStreams = append(t.OtherStreams, move.StreamID(s.movement, other))
 		}
 	}
 	if t.Range, err = vindex.ParseShardName(to.GetShard()); err != nil {
@@ -123,33 +123,33 @@ func (s *stream) connect(ctx context.Context, cfg *copy.Config, at, sessions int
 		return false, err
 	}
 	defer func() { cfg.Targets = append(cfg.Targets, t) }()
-	_, takes, err := t.Conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile")
+	_, localInfile, err := t.Conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile")
 	if err != nil {
 		return false, err
 	}
-	epoch, err := apply.Newest(ctx, t.Conn, t.Stream)
+	epoch, err := apply.CurrentEpoch(ctx, t.Conn, t.Stream)
 	if err != nil {
 		return false, err
 	}
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && 1+len(t.Lanes) < sessions/len(into[at]) { // sessions whose rows count into the same groups would stand in each other's way
-		lane, err := s.dial(ctx, to)
+	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[target]) { // sessions that update the same groups would contend
+		extraConn, err := s.dial(ctx, to)
 		if err != nil {
 			return false, err
 		}
-		t.Lanes = append(t.Lanes, lane)
+		t.ExtraConns = append(t.ExtraConns, extraConn)
 	}
-	return takes[0][0].String() == "1", nil
+	return localInfile[0][0].String() == "1", nil
 }
 
-// indexes makes the indexes that were left for later, on all targets at the same time. Where several sources write into a target, the first of them does it for all.
-func (s *stream) indexes(ctx context.Context, source *client.Conn) error {
+// buildDeferredIndexes builds the deferred indexes on all targets concurrently. If a target has several sources, the first source builds its indexes.
+func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) error {
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
 		return err
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	var reading sync.Mutex
+	var sourceMu sync.Mutex
 	for i, to := range s.movement.GetTargets() {
 		if len(to.GetMade()) == 0 || len(into[i]) == 0 || into[i][0] != s.source {
 			continue
@@ -157,20 +157,20 @@ func (s *stream) indexes(ctx context.Context, source *client.Conn) error {
 		g.Go(func() error {
 			conn, err := s.dial(ctx, to)
 			if err != nil {
-				return fmt.Errorf("the target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
+				return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 			}
 			defer conn.Close()
-			if err := s.others(ctx, conn, into[i][1:]); err != nil {
+			if err := s.waitForOtherSources(ctx, conn, into[i][1:]); err != nil {
 				return err
 			}
-			reading.Lock()
-			clauses, err := index.Plan(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetMade())
-			reading.Unlock()
+			sourceMu.Lock()
+			clauses, err := index.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetMade())
+			sourceMu.Unlock()
 			if err == nil {
-				err = index.Build(ctx, s.movement.GetWorkflow(), conn, clauses)
+				err = index.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
 			}
 			if ctx.Err() != nil {
-				s.endIndexes(ctx, to)
+				s.killIndexBuilds(ctx, to)
 			}
 			return err
 		})
@@ -178,8 +178,8 @@ func (s *stream) indexes(ctx context.Context, source *client.Conn) error {
 	return g.Wait()
 }
 
-// others waits until a target has all rows of other sources too.
-func (s *stream) others(ctx context.Context, target *client.Conn, sources []int) error {
+// waitForOtherSources waits until the given sources have also copied all their rows to target.
+func (s *stream) waitForOtherSources(ctx context.Context, target *client.Conn, sources []int) error {
 	for _, source := range sources {
 		id := move.StreamID(s.movement, source)
 		for {
@@ -190,85 +190,85 @@ func (s *stream) others(ctx context.Context, target *client.Conn, sources []int)
 			if p.Copied {
 				break
 			}
-			s.told.waitsFor("the rows of " + s.movement.GetSources()[source].GetShard())
-			if err := sleep(ctx, othersEvery); err != nil {
+			s.status.setWaitingFor("the copy from shard " + s.movement.GetSources()[source].GetShard())
+			if err := sleep(ctx, otherSourcesPollInterval); err != nil {
 				return err
 			}
 		}
 	}
-	s.told.waitsFor("")
+	s.status.setWaitingFor("")
 	return nil
 }
 
-// endIndexes ends what a target would go on with although nobody waits for it any more.
-func (s *stream) endIndexes(ctx context.Context, to *reshardv1.MovementEnd) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), retryMost)
+// killIndexBuilds kills the workflow's DDL statements on a target. The server keeps running them after the client disconnects.
+func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxRetryDelay)
 	defer cancel()
 	conn, err := s.dial(ctx, to)
 	if err == nil {
 		defer conn.Close()
-		err = index.End(ctx, s.movement.GetWorkflow(), conn)
+		err = index.Kill(ctx, s.movement.GetWorkflow(), conn)
 	}
 	if err != nil {
 		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_goes_on", slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
 	}
 }
 
-// allowed asks the topology itself whether the stream may run: what was stopped was stopped there first, and then taken from whoever had it.
-func (s *stream) allowed(ctx context.Context) error {
-	now, _, err := s.cfg.Topo.Movement(ctx, s.movement.GetWorkflow())
+// checkRunning reads the topology directly to check that the stream may run. A workflow marks a stream as stopped in the topology before it revokes ownership on the targets.
+func (s *stream) checkRunning(ctx context.Context) error {
+	current, _, err := s.cfg.Topo.Movement(ctx, s.movement.GetWorkflow())
 	switch {
 	case errors.Is(err, topo.ErrNotFound):
 		return errStopped
 	case err != nil:
 		return err
-	case !alike(now, s.movement) || now.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING || !s.reads():
+	case !sameMovement(current, s.movement) || current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING || !s.canStream():
 		return errStopped
 	}
 	return nil
 }
 
-// tables are those that this source has to move. They are described as a server has them in a database. It notes how large they are.
-func (s *stream) tables(ctx context.Context, conn, described *client.Conn, in string) ([]copy.Table, error) {
+// loadTables returns the tables that this source must move, as defined in database schemaDB on schemaConn. It records their estimated sizes in the stream status.
+func (s *stream) loadTables(ctx context.Context, conn, schemaConn *client.Conn, schemaDB string) ([]copy.Table, error) {
 	database := s.movement.GetSources()[s.source].GetDatabase()
 	var names []string
-	how := map[string]*reshardv1.MovedTable{}
+	specs := map[string]*reshardv1.MovedTable{}
 	for _, t := range s.movement.GetTables() {
 		if t.GetOnSources() != nil || s.source == 0 {
 			names = append(names, t.GetName())
-			how[t.GetName()] = t
+			specs[t.GetName()] = t
 		}
 	}
 	if len(names) == 0 {
 		return nil, nil
 	}
-	list, err := diff.Tables(ctx, described, in, names)
+	list, err := diff.Tables(ctx, schemaConn, schemaDB, names)
 	if err != nil {
 		return nil, err
 	}
-	sizes, err := diff.Sizes(ctx, conn, database)
+	sizes, err := diff.EstimateRows(ctx, conn, database)
 	if err != nil {
 		return nil, err
 	}
-	maps.DeleteFunc(sizes, func(name string, _ uint64) bool { return how[name] == nil })
-	s.told.begins(sizes)
+	maps.DeleteFunc(sizes, func(name string, _ uint64) bool { return specs[name] == nil })
+	s.status.start(sizes)
 	out := make([]copy.Table, 0, len(list))
 	for _, t := range list {
-		t = t.As(database, "")
-		place, err := t.Placed(how[t.Name].GetOnTargets())
+		t = t.WithName(database, "")
+		placement, err := t.PlacementFromProto(specs[t.Name].GetOnTargets())
 		if err != nil {
 			return nil, err
 		}
-		if own := how[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
-			t = t.Shared(own.GetColumns())
+		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
+			t = t.MultiSource(own.GetColumns())
 		}
-		fixed := slices.Concat(how[t.Name].GetOnSources().GetColumns(), how[t.Name].GetOnTargets().GetColumns())
-		out = append(out, copy.Table{Table: t, Place: place, Into: how[t.Name].GetInto(), Fixed: fixed, Whole: how[t.Name].GetOnSources() == nil})
+		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
+		out = append(out, copy.Table{Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed, SingleSource: specs[t.Name].GetOnSources() == nil})
 	}
 	return out, nil
 }
 
-// primary is the tablet that reigns over a shard.
+// primary returns the primary tablet of a shard.
 func (s *stream) primary(ctx context.Context, to *reshardv1.MovementEnd) (*topov1.Tablet, error) {
 	shard, _, err := s.cfg.Topo.Shard(ctx, to.GetKeyspace(), to.GetShard())
 	if err != nil {
@@ -281,14 +281,14 @@ func (s *stream) primary(ctx context.Context, to *reshardv1.MovementEnd) (*topov
 	return t, err
 }
 
-// dial opens a session on the primary of a shard. One that does not reign refuses what is written.
+// dial opens a session on the primary of a shard. If that server is no longer primary, it rejects the writes.
 func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.Conn, error) {
 	t, err := s.primary(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	// A server whose peer's host has vanished must not keep its locks for hours; copy.Run says a word to it before this time is up.
-	session := append(apply.Session(), "SET SESSION wait_timeout = 60")
+	// If this host disappears, the target must not hold the session's locks for hours. copier.Run pings idle sessions before the timeout expires.
+	session := append(apply.SessionSQL(), "SET SESSION wait_timeout = 60")
 	return client.Dial(ctx, client.Config{
 		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User, Password: s.cfg.Login.Password,
 		FoundRows: true, LocalFiles: true, InitSQL: session,

@@ -22,84 +22,84 @@ import (
 )
 
 const (
-	// mostLag is how far replicas of the targets may be behind before the copy waits for them.
-	mostLag = 10 * time.Second
-	// waitedTime is how long after the copy has stopped statements may still come that had waited for it.
-	waitedTime = 50 * time.Millisecond
-	// lagEvery is how often they are asked, lagTime what an answer may take, lagPause a rest for them.
-	lagEvery, lagTime, lagPause = 2 * time.Second, 500 * time.Millisecond, 500 * time.Millisecond
+	// maxReplicaLag is the replication lag on the targets above which the copy pauses.
+	maxReplicaLag = 10 * time.Second
+	// drainDelay is how long statements that were delayed by the copy can keep arriving after it pauses.
+	drainDelay = 50 * time.Millisecond
+	// lagCheckInterval is how often replica lag is checked, and lagCheckTimeout limits one check. throttleDelay is the pause between checks while the copy is throttled.
+	lagCheckInterval, lagCheckTimeout, throttleDelay = 2 * time.Second, 500 * time.Millisecond, 500 * time.Millisecond
 )
 
-// pacer leaves servers room for their other work.
-type pacer struct {
+// throttler slows a stream down to protect the other workload of the servers.
+type throttler struct {
 	*stream
-	conn     *client.Conn
-	governor pace.Governor
-	arrears  pace.Backlog
-	// count and at are those of the last look at the source.
-	count uint64
-	at    time.Time
-	// asked is when replicas were last found near enough, first when nobody with a higher priority was found at work.
-	asked, first time.Time
+	conn         *client.Conn
+	sourceLoad   pace.Throttler
+	backlogLimit pace.Backlog
+	// lastCount and lastSample are the statement count and the time of the last sample of the source.
+	lastCount  uint64
+	lastSample time.Time
+	// lagCheckedAt is when replica lag was last within the limit. priorityCheckedAt is when a check last found no higher-priority copy.
+	lagCheckedAt, priorityCheckedAt time.Time
 }
 
-// statements is how many statements the source's server has run until now.
-func (p *pacer) statements(ctx context.Context) (uint64, error) {
+// statementCount returns the number of statements that the source server has executed.
+func (p *throttler) statementCount(ctx context.Context) (uint64, error) {
 	_, rows, err := p.conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Questions'")
 	if err != nil || len(rows) != 1 {
-		return 0, fmt.Errorf("ask how much the source has to do: %w", err)
+		return 0, fmt.Errorf("read statement count of the source: %w", err)
 	}
 	return strconv.ParseUint(rows[0][1].String(), 10, 64)
 }
 
-// look is how much was done since the last look.
-func (p *pacer) look(ctx context.Context) (took time.Duration, statements uint64, err error) {
-	n, err := p.statements(ctx)
+// sample returns the time elapsed and the statements executed since the previous sample.
+func (p *throttler) sample(ctx context.Context) (elapsed time.Duration, statements uint64, err error) {
+	n, err := p.statementCount(ctx)
 	if err != nil {
 		return 0, 0, err
 	}
 	now := time.Now()
-	took, statements = now.Sub(p.at), n-min(p.count, n)
-	p.at, p.count = now, n
-	return took, statements, nil
+	elapsed, statements = now.Sub(p.lastSample), n-min(p.lastCount, n)
+	p.lastSample, p.lastCount = now, n
+	return elapsed, statements, nil
 }
 
-// pace is for copy.Config.
-func (p *pacer) pace(ctx context.Context, quiet func()) error {
-	if err := cmp.Or(p.yield(ctx, quiet), p.replicas(ctx, func() bool { return true })); err != nil {
+// throttleCopy implements copier.Config.Throttle.
+func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
+	if err := cmp.Or(p.waitForHigherPriority(ctx, waitIdle), p.waitForReplicas(ctx, func() bool { return true })); err != nil {
 		return err
 	}
-	first := p.at.IsZero()
-	took, n, err := p.look(ctx)
+	first := p.lastSample.IsZero()
+	elapsed, n, err := p.sample(ctx)
 	if err != nil || first {
 		return err
 	}
-	rest := p.governor.Worked(took, n)
-	if rest == 0 {
+	pause := p.sourceLoad.RecordWork(elapsed, n)
+	if pause == 0 {
 		return nil
 	}
-	quiet()
-	// Until then the copy has worked on.
-	if took, n, err = p.look(ctx); err != nil {
+	waitIdle()
+	// The copy kept running until waitIdle returned.
+	if elapsed, n, err = p.sample(ctx); err != nil {
 		return err
 	}
-	rest = max(rest, p.governor.Worked(took, n))
-	// What had to wait for the copy comes at once now, and says nothing about how fast the rest comes.
-	if err := sleep(ctx, waitedTime); err != nil {
+	pause = max(pause, p.sourceLoad.RecordWork(elapsed, n))
+	// Statements delayed by the copy now arrive in a burst. Exclude them from the measured rate.
+	if err := sleep(ctx, drainDelay); err != nil {
 		return err
 	}
-	if _, _, err := p.look(ctx); err != nil {
+	if _, _, err := p.sample(ctx); err != nil {
 		return err
 	}
-	if rest > time.Second/2 {
-		p.told.waitsFor("the source's other work")
-		defer p.told.waitsFor("")
+	if pause > time.Second/2 {
+		p.status.setWaitingFor("other load on the source")
+		defer p.status.setWaitingFor("")
 	}
-	if err := sleep(ctx, rest); err != nil {
+	if err := sleep(ctx, pause); err != nil {
 		return err
 	}
-	if took, n, err = p.look(ctx); err == nil {
-		p.governor.Rested(took, n)
+	if elapsed, n, err = p.sample(ctx); err == nil {
+		p.sourceLoad.RecordPause(elapsed, n)
 	}
 	return err
 }
@@ -115,38 +115,38 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// yield is for copy.Config too: it waits while a workflow of a higher priority copies from or to one of this one's shards.
-func (p *pacer) yield(ctx context.Context, _ func()) error {
-	for time.Since(p.first) >= lagEvery {
-		other := p.ahead(ctx)
+// waitForHigherPriority waits while a workflow with a higher priority copies from or to one of this workflow's shards. It can be used as copier.Config.Throttle.
+func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
+	for time.Since(p.priorityCheckedAt) >= lagCheckInterval {
+		other := p.higherPriorityWorkflow(ctx)
 		if other == "" {
-			p.first = time.Now()
-			p.told.waitsFor("")
+			p.priorityCheckedAt = time.Now()
+			p.status.setWaitingFor("")
 			return ctx.Err()
 		}
-		p.told.waitsFor("the copy of " + other + ", which has a higher priority")
-		if err := sleep(ctx, lagPause); err != nil {
+		p.status.setWaitingFor("the copy of " + other + ", which has a higher priority")
+		if err := sleep(ctx, throttleDelay); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// ahead names a workflow that goes first and is copying. One that stands still, or of which nothing is known, is nobody's to wait for.
-func (p *pacer) ahead(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, lagTime)
+// higherPriorityWorkflow returns the name of a higher-priority workflow that is copying, or "". It ignores workflows that are stalled or whose status is unknown.
+func (p *throttler) higherPriorityWorkflow(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
 	all, _ := p.cfg.Topo.Movements(ctx)
 	for _, m := range all {
-		if move.GoesFirst(m, p.movement) && slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool { return p.copies(ctx, m, e) }) {
+		if move.HasPriorityOver(m, p.movement) && slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool { return p.isCopying(ctx, m, e) }) {
 			return m.GetWorkflow()
 		}
 	}
 	return ""
 }
 
-// copies says whether a source is known to be copying rows for a movement.
-func (p *pacer) copies(ctx context.Context, m *reshardv1.Movement, source *reshardv1.MovementEnd) bool {
+// isCopying reports whether source is known to be copying rows for m.
+func (p *throttler) isCopying(ctx context.Context, m *reshardv1.Movement, source *reshardv1.MovementEnd) bool {
 	t, err := p.primary(ctx, source)
 	if err != nil {
 		return false
@@ -157,84 +157,84 @@ func (p *pacer) copies(ctx context.Context, m *reshardv1.Movement, source *resha
 	})
 }
 
-// backlog is for copy.Config too. The way back, whose legs are even, waits for nobody: it is to be ready at any moment.
-func (p *pacer) backlog(ctx context.Context, before copy.Progress, logged time.Time) error {
+// throttleBacklog implements copier.Config.ThrottleBacklog. Reverse replication (even stream generations) is never throttled, because traffic may be switched back at any time.
+func (p *throttler) throttleBacklog(ctx context.Context, before copy.Progress, logged time.Time) error {
 	if p.movement.GetLeg()%2 == 0 {
 		return nil
 	}
-	p.told.resumes(before)
-	until := p.arrears.Until(time.Now(), logged)
-	return p.replicas(ctx, func() bool { return time.Now().Before(until) && p.rests(ctx) })
+	p.status.setResumePoint(before)
+	until := p.backlogLimit.Until(time.Now(), logged)
+	return p.waitForReplicas(ctx, func() bool { return time.Now().Before(until) && p.workflowIdle(ctx) })
 }
 
-// rests says that the workflow is known to be at rest. Else a switch or a comparison may be waiting for the stream, and applications for that.
-func (p *pacer) rests(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, lagTime)
+// workflowIdle reports whether the workflow is known to be idle. Otherwise a cutover or a diff may be waiting for the stream, which in turn can block applications.
+func (p *throttler) workflowIdle(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
 	w, _, err := p.cfg.Topo.Workflow(ctx, p.movement.GetWorkflow())
 	return err == nil && w.GetState() == workflowv1.State_STATE_RESTING
 }
 
-// replicas waits while a replica of a target is too far behind, as long as it may.
-func (p *pacer) replicas(ctx context.Context, may func() bool) error {
+// waitForReplicas waits while a replica of a target exceeds maxReplicaLag and mayWait returns true.
+func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) error {
 	waited := false
 	defer func() {
 		if waited {
-			p.told.waitsFor("")
+			p.status.setWaitingFor("")
 		}
 	}()
-	for time.Since(p.asked) >= lagEvery && may() {
-		who, lag := p.slowest(ctx)
-		if lag <= mostLag {
-			p.asked = time.Now()
+	for time.Since(p.lagCheckedAt) >= lagCheckInterval && mayWait() {
+		alias, lag := p.mostLaggedReplica(ctx)
+		if lag <= maxReplicaLag {
+			p.lagCheckedAt = time.Now()
 			return ctx.Err()
 		}
 		waited = true
-		p.told.waitsFor(fmt.Sprintf("the replica %s, which is %s behind", who, lag.Round(time.Second)))
-		if err := sleep(ctx, lagPause); err != nil {
+		p.status.setWaitingFor(fmt.Sprintf("the replica %s, which is %s behind", alias, lag.Round(time.Second)))
+		if err := sleep(ctx, throttleDelay); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// slowest is the replica of a target that is farthest behind. Those that do not answer, or do not replicate, are nobody's to wait for.
-func (p *pacer) slowest(ctx context.Context) (who string, lag time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, lagTime)
+// mostLaggedReplica returns the target replica with the highest lag. It ignores replicas that are unreachable or not replicating.
+func (p *throttler) mostLaggedReplica(ctx context.Context) (alias string, lag time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, e := range p.movement.GetTargets() {
 		tablets, err := p.cfg.Topo.Tablets(ctx, e.GetKeyspace(), e.GetShard())
 		if err != nil {
 			continue
 		}
 		for _, t := range tablets {
-			asking.Go(func() {
-				if behind := p.behind(ctx, t); behind > 0 {
+			wg.Go(func() {
+				if behind := p.fetchLag(ctx, t); behind > 0 {
 					mu.Lock()
 					defer mu.Unlock()
 					if behind > lag {
-						who, lag = t.GetAlias(), behind
+						alias, lag = t.GetAlias(), behind
 					}
 				}
 			})
 		}
 	}
-	asking.Wait()
-	return who, lag
+	wg.Wait()
+	return alias, lag
 }
 
-func (p *pacer) behind(ctx context.Context, t *topov1.Tablet) time.Duration {
+func (p *throttler) fetchLag(ctx context.Context, t *topov1.Tablet) time.Duration {
 	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return 0
 	}
-	return behind(resp.Msg.GetStatus())
+	return replicaLag(resp.Msg.GetStatus())
 }
 
-// behind is how far a replica is behind that could be there already: by the primary's heartbeat, or else by the server's own figure.
-func behind(s *tabletv1.FullStatus) time.Duration {
+// replicaLag returns the lag of a replica minus its configured delay. It uses the primary's heartbeat if available, and Seconds_Behind_Source otherwise.
+func replicaLag(s *tabletv1.FullStatus) time.Duration {
 	r := s.GetReplication()
 	if s.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY || r.GetApplier() != "Yes" || r.GetReceiver() != "Yes" {
 		return 0

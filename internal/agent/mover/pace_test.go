@@ -10,20 +10,20 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-func TestBehind(t *testing.T) {
+func TestReplicaLag(t *testing.T) {
 	yes, minute := proto.String("Yes"), durationpb.New(time.Minute)
 	for name, tt := range map[string]struct {
-		lag    *tabletv1.LagStatus
-		delay  *durationpb.Duration
-		behind time.Duration
+		lag   *tabletv1.LagStatus
+		delay *durationpb.Duration
+		want  time.Duration
 	}{
-		"by the heartbeat":   {&tabletv1.LagStatus{HeartbeatLag: minute, SecondsBehind: proto.Uint64(1)}, nil, time.Minute},
-		"no heartbeat":       {&tabletv1.LagStatus{SecondsBehind: proto.Uint64(20)}, nil, 20 * time.Second},
-		"delayed on purpose": {&tabletv1.LagStatus{HeartbeatLag: minute}, minute, 0},
-		"nobody tells":       {nil, nil, 0},
+		"heartbeat":       {&tabletv1.LagStatus{HeartbeatLag: minute, SecondsBehind: proto.Uint64(1)}, nil, time.Minute},
+		"no heartbeat":    {&tabletv1.LagStatus{SecondsBehind: proto.Uint64(20)}, nil, 20 * time.Second},
+		"delayed replica": {&tabletv1.LagStatus{HeartbeatLag: minute}, minute, 0},
+		"lag unknown":     {nil, nil, 0},
 	} {
 		s := &tabletv1.FullStatus{Lag: tt.lag, Replication: &tabletv1.ReplicationStatus{Receiver: yes, Applier: yes, Delay: tt.delay}}
-		if got := behind(s); got != tt.behind {
+		if got := replicaLag(s); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

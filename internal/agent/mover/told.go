@@ -13,86 +13,85 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// rateTime is over how long the speed of a copy is taken, firstRate after how long there is a first one.
-const rateTime, firstRate = 5 * time.Second, 500 * time.Millisecond
+// rateWindow is the period over which the copy rate is measured. The first estimate is available after firstRateDelay.
+const rateWindow, firstRateDelay = 5 * time.Second, 500 * time.Millisecond
 
-// told is what a stream says of itself.
-type told struct {
-	mu  sync.Mutex
-	now copy.Progress
-	err error
-	// sizes are about how many rows the tables have.
-	sizes map[string]uint64
-	waits string
-	// from and since are the rows that were copied when the present speed began to be taken, rate is the one before. The first, which has none before it, is told while it
-	// is taken.
-	from   uint64
-	since  time.Time
-	rate   float64
-	second bool
+// streamStatus holds the status that a stream reports.
+type streamStatus struct {
+	mu       sync.Mutex
+	progress copy.Progress
+	err      error
+	// sizes holds the estimated row count of each table.
+	sizes      map[string]uint64
+	waitingFor string
+	// windowRows and windowStart are the row count and the time at the start of the current window. rate is the rate in the previous window. During the first window it is a running estimate.
+	windowRows      uint64
+	windowStart     time.Time
+	rate            float64
+	pastFirstWindow bool
 }
 
-// begins notes how much there is to copy.
-func (t *told) begins(sizes map[string]uint64) {
+// start records the table sizes and resets the rate.
+func (t *streamStatus) start(sizes map[string]uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.sizes, t.since, t.rate, t.second, t.waits = sizes, time.Time{}, 0, false, ""
+	t.sizes, t.windowStart, t.rate, t.pastFirstWindow, t.waitingFor = sizes, time.Time{}, 0, false, ""
 }
 
-// fails notes why the stream stands still, and says whether that is news.
-func (t *told) fails(err error) bool {
+// setError records why the stream is stalled and reports whether the error differs from the previous one.
+func (t *streamStatus) setError(err error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	news := t.err == nil || t.err.Error() != err.Error()
+	changed := t.err == nil || t.err.Error() != err.Error()
 	t.err = err
-	return news
+	return changed
 }
 
-// goes notes how far the stream is.
-func (t *told) goes(p copy.Progress) error {
+// setProgress records the progress of the stream and updates the rate.
+func (t *streamStatus) setProgress(p copy.Progress) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.now, t.err = p, nil
+	t.progress, t.err = p, nil
 	now := time.Now()
-	took := now.Sub(t.since)
+	elapsed := now.Sub(t.windowStart)
 	switch {
-	case t.since.IsZero() || p.Rows < t.from:
-		t.from, t.since = p.Rows, now
-	case took >= rateTime, !t.second && took >= firstRate:
-		t.rate = float64(p.Rows-t.from) / took.Seconds()
-		if took >= rateTime {
-			t.from, t.since, t.second = p.Rows, now, true
+	case t.windowStart.IsZero() || p.Rows < t.windowRows:
+		t.windowRows, t.windowStart = p.Rows, now
+	case elapsed >= rateWindow, !t.pastFirstWindow && elapsed >= firstRateDelay:
+		t.rate = float64(p.Rows-t.windowRows) / elapsed.Seconds()
+		if elapsed >= rateWindow {
+			t.windowRows, t.windowStart, t.pastFirstWindow = p.Rows, now, true
 		}
 	}
 	return nil
 }
 
-// resumes notes where a stream was taken up that has written nothing since: else it would seem to copy from the beginning.
-func (t *told) resumes(p copy.Progress) {
+// setResumePoint records the saved progress of a resumed stream that has not written anything yet. Without it the stream would appear to restart the copy.
+func (t *streamStatus) setResumePoint(p copy.Progress) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.now.Part == 0 && !t.now.Copied {
-		t.now = p
+	if t.progress.Batches == 0 && !t.progress.Copied {
+		t.progress = p
 	}
 }
 
-// waitsFor notes what the stream waits for; "" is nobody.
-func (t *told) waitsFor(whom string) {
+// setWaitingFor records what the stream is waiting for. An empty reason means that it is not waiting.
+func (t *streamStatus) setWaitingFor(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.waits = whom
+	t.waitingFor = reason
 }
 
-func (t *told) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
+func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.now
-	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Leg: m.Leg, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, NeverHeals: proto.Bool(neverHeals(t.err))}
+	p := t.progress
+	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Leg: m.Leg, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, NeverHeals: proto.Bool(isPermanent(t.err))}
 	if t.err != nil {
 		out.Error = proto.String(t.err.Error())
 	}
-	if t.waits != "" {
-		out.WaitsFor = &t.waits
+	if t.waitingFor != "" {
+		out.WaitsFor = &t.waitingFor
 	}
 	if !p.Done && t.sizes != nil {
 		var total uint64
@@ -105,7 +104,7 @@ func (t *told) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 		}
 	}
 	if !p.Committed.IsZero() {
-		// A server says when it committed in whole seconds.
+		// Binlog commit timestamps have a resolution of one second.
 		out.Lag = durationpb.New(max(0, time.Since(p.Committed)-time.Second).Truncate(time.Millisecond))
 	}
 	return proto.Clone(out).(*tabletv1.StreamStatus)

@@ -16,41 +16,41 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// versionTime bounds a run of "mysqld --version", which takes milliseconds on a healthy machine.
-const versionTime = 20 * time.Second
+// versionTimeout bounds a run of "mysqld --version", which takes milliseconds on a healthy machine.
+const versionTimeout = 20 * time.Second
 
-// Binary is a server program and what it says about itself.
+// Binary describes a server executable.
 type Binary struct {
 	Path string
-	// Family is FamilyMySQL or FamilyMariaDB.
-	Family string
-	// Flavor knows what servers of this version can do.
+	// FlavorName is FlavorMySQL or FlavorMariaDB.
+	FlavorName string
+	// Flavor describes the capabilities of this server version.
 	Flavor *flavor.Flavor
 	// Version is the version as the server would announce it, such as "8.4.3" or "10.11.19-MariaDB-0+deb12u1".
 	Version string
-	// key differs for every build: it names the template of this binary.
+	// key is unique to each build and names its data directory template.
 	key string
 }
 
 // Inspect runs the binary with --version.
 func Inspect(ctx context.Context, path string) (Binary, error) {
-	ctx, cancel := context.WithTimeout(ctx, versionTime)
+	ctx, cancel := context.WithTimeout(ctx, versionTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, path, "--version").Output()
 	if err != nil {
-		return Binary{}, fmt.Errorf("ask %s for its version: %w", path, err)
+		return Binary{}, fmt.Errorf("run %s --version: %w", path, err)
 	}
 	b := Binary{Path: path, Version: parseVersion(string(out))}
 	if b.Version == "" {
-		return Binary{}, fmt.Errorf("%s does not say a server version: %q", path, strings.TrimSpace(string(out)))
+		return Binary{}, fmt.Errorf("%s did not print a server version: %q", path, strings.TrimSpace(string(out)))
 	}
 	if b.Flavor, _, err = flavor.Detect(b.Version); err != nil {
 		return Binary{}, fmt.Errorf("use the server binary %s: %w", path, err)
 	}
-	if b.Flavor.OnlyAdopted() {
-		return Binary{}, fmt.Errorf("use the server binary %s: %w", path, errcode.New(errcode.ServerVersion, strconv.Quote(b.Version), "servers of this version are adopted, and not started"))
+	if b.Flavor.IsMigrationOnly() {
+		return Binary{}, fmt.Errorf("use the server binary %s: %w", path, errcode.New(errcode.ServerVersion, strconv.Quote(b.Version), "servers of this version can be adopted but not started by Pelorus"))
 	}
-	b.Family = b.Flavor.Name()
+	b.FlavorName = b.Flavor.Name()
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)
@@ -60,7 +60,7 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d|%s|%d|%d|%s", templateFormat, real, st.Size(), st.ModTime().UnixNano(), out))
-	b.key = b.Family + "-" + hex.EncodeToString(sum[:8])
+	b.key = b.FlavorName + "-" + hex.EncodeToString(sum[:8])
 	return b, nil
 }
 
@@ -75,7 +75,7 @@ func parseVersion(out string) string {
 	return ""
 }
 
-// Tool finds a program of the same installation as the server, under the first of the names that is there.
+// Tool returns the path of the first of the named executables that it finds in the server's installation, or else in PATH.
 func (b Binary) Tool(names ...string) (string, error) {
 	server := b.Path
 	if real, err := filepath.EvalSymlinks(server); err == nil {
@@ -97,27 +97,26 @@ func (b Binary) Tool(names ...string) (string, error) {
 	return "", fmt.Errorf("no %s for %s is installed", names[0], server)
 }
 
-// Locate finds a server binary for a family: the path given by the environment variable, else the usual places.
-// It returns "" when there is none.
-func Locate(family string) string {
-	env, places, name := "PELORUS_MYSQLD", []string{"/opt/pelorus-mysql/bin/mysqld", "/usr/sbin/mysqld"}, "mysqld"
-	if family == FamilyMariaDB {
-		env, places, name = "PELORUS_MARIADBD", []string{"/usr/sbin/mariadbd", "/usr/libexec/mariadbd"}, "mariadbd"
+// Locate finds a server binary of the given flavor. It uses PELORUS_MYSQLD or PELORUS_MARIADBD if set, and otherwise searches the usual locations. It returns "" if there is none.
+func Locate(flavorKind string) string {
+	env, candidates, name := "PELORUS_MYSQLD", []string{"/opt/pelorus-mysql/bin/mysqld", "/usr/sbin/mysqld"}, "mysqld"
+	if flavorKind == FlavorMariaDB {
+		env, candidates, name = "PELORUS_MARIADBD", []string{"/usr/sbin/mariadbd", "/usr/libexec/mariadbd"}, "mariadbd"
 	}
 	if p := os.Getenv(env); p != "" {
 		return p
 	}
-	if cache, err := os.UserCacheDir(); err == nil && family == FamilyMySQL {
-		places = append(places, filepath.Join(cache, "pelorus", "mysql", "bin", "mysqld"))
+	if cache, err := os.UserCacheDir(); err == nil && flavorKind == FlavorMySQL {
+		candidates = append(candidates, filepath.Join(cache, "pelorus", "mysql", "bin", "mysqld"))
 	}
-	for _, p := range places {
+	for _, p := range candidates {
 		// Debian's mariadb-server installs mysqld as a link to mariadbd.
-		if real, err := filepath.EvalSymlinks(p); err == nil && (family == FamilyMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
+		if real, err := filepath.EvalSymlinks(p); err == nil && (flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
 			return p
 		}
 	}
 	if p, err := exec.LookPath(name); err == nil {
-		if real, err := filepath.EvalSymlinks(p); err == nil && (family == FamilyMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
+		if real, err := filepath.EvalSymlinks(p); err == nil && (flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
 			return real
 		}
 	}

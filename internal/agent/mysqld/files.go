@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// holeBlock is the unit in which runs of zeroes become holes.
-const holeBlock = 64 << 10
+// sparseBlockSize is the granularity at which runs of zeros are deallocated.
+const sparseBlockSize = 64 << 10
 
 // copyTree copies a directory of ordinary files and directories and flushes it to the disk.
 func copyTree(from, to string) error {
@@ -36,8 +36,7 @@ func copyTree(from, to string) error {
 	})
 }
 
-// CopyFile makes a copy that is on the disk when it returns: it shares the blocks of the file where the file system can, and keeps
-// its holes where it cannot. A file of that name must not be there.
+// CopyFile copies a file and syncs it to disk. It uses a reflink if the file system supports one, and otherwise makes a sparse copy. The destination must not exist.
 func CopyFile(from, to string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {
@@ -58,14 +57,14 @@ func CopyFile(from, to string) (err error) {
 	return out.Sync()
 }
 
-// copyData copies what is between the holes of a file.
+// copyData copies only the allocated ranges of a sparse file.
 func copyData(out, in *os.File) error {
 	info, err := in.Stat()
 	if err != nil {
 		return err
 	}
 	for at := int64(0); ; {
-		if at, err = in.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) { // there is no more
+		if at, err = in.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) { // no more data
 			return out.Truncate(info.Size())
 		} else if err != nil {
 			return err
@@ -81,8 +80,8 @@ func copyData(out, in *os.File) error {
 	}
 }
 
-// hollowTree makes holes of the zeroes in a directory's files, where the file system has holes. They are most of a new data directory, which is copied the faster.
-func hollowTree(dir string) error {
+// sparsifyTree deallocates the zero-filled blocks of all files in dir, if the file system supports sparse files. A new data directory is mostly zeros, so this makes it faster to copy.
+func sparsifyTree(dir string) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
 			return err
@@ -91,20 +90,20 @@ func hollowTree(dir string) error {
 		if err != nil {
 			return err
 		}
-		return errors.Join(hollow(f), f.Close())
+		return errors.Join(sparsify(f), f.Close())
 	})
 }
 
-func hollow(f *os.File) error {
-	buf, zeroes := make([]byte, holeBlock), make([]byte, holeBlock)
-	for at := int64(0); ; at += holeBlock {
+func sparsify(f *os.File) error {
+	buf, zeroes := make([]byte, sparseBlockSize), make([]byte, sparseBlockSize)
+	for at := int64(0); ; at += sparseBlockSize {
 		if _, err := f.ReadAt(buf, at); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
 		if bytes.Equal(buf, zeroes) {
-			_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, holeBlock) // else the zeroes stay
+			_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, sparseBlockSize) // best effort
 		}
 	}
 }

@@ -17,12 +17,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/durable"
 )
 
-// rsaBits and validYears are as in the files that MySQL makes itself.
+// rsaBits and validYears match the files that MySQL generates.
 const rsaBits, validYears = 2048, 10
 
-// makeKeys writes the keys and certificates that MySQL would make at its first start, under the names by which it finds them ("Creating SSL and RSA Certificates and Keys using MySQL" in its
-// manual). Its four RSA keys are more than half of that start; only the one for passwords has to be of that kind.
-func makeKeys(dir string) error {
+// generateKeys writes the keys and certificates that MySQL would otherwise generate at its first start, under the same names (see "Creating SSL and RSA Certificates and Keys using MySQL" in the manual). MySQL's four RSA keys take more than half of that start, although only the key for password exchange must be RSA.
+func generateKeys(dir string) error {
 	ca, err := issue(dir, "CA", "ca.pem", "ca-key.pem", nil)
 	if err != nil {
 		return err
@@ -43,20 +42,20 @@ func makeKeys(dir string) error {
 	return errors.Join(writeKey(dir, "private_key.pem", key), writePEM(dir, "public_key.pem", "PUBLIC KEY", public, 0o644))
 }
 
-// holder is a certificate with its key.
-type holder struct {
+// certAndKey is a certificate with its key.
+type certAndKey struct {
 	cert *x509.Certificate
 	key  crypto.Signer
 }
 
-// issue writes a new key and its certificate, which ca signs; without a ca it is one.
-func issue(dir, name, certFile, keyFile string, ca *holder) (*holder, error) {
+// issue writes a new key and a certificate signed by ca. If ca is nil, it creates a self-signed CA certificate.
+func issue(dir, name, certFile, keyFile string, ca *certAndKey) (*certAndKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now()
-	h := &holder{key: key, cert: &x509.Certificate{
+	h := &certAndKey{key: key, cert: &x509.Certificate{
 		Subject: pkix.Name{CommonName: "Pelorus generated " + name}, BasicConstraintsValid: true,
 		NotBefore: now.AddDate(0, 0, -1), NotAfter: now.AddDate(validYears, 0, 0), // a client's clock may be behind
 	}}

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestKeys: a MySQL server takes the keys that were made for it, for TLS in both directions and for passwords without it, and no other server has the same.
+// TestKeys verifies that MySQL uses the generated keys for mutual TLS and for password exchange without TLS, and that each server gets different keys.
 func TestKeys(t *testing.T) {
 	s, other := servers.Start(t, servers.MySQL), newServer(t, servers.MySQL)
 	must := func(err error) {
@@ -25,12 +25,12 @@ func TestKeys(t *testing.T) {
 		must(err)
 		return content
 	}
-	must(other.Initialise(t.Context()))
+	must(other.Initialize(t.Context()))
 	for _, name := range []string{"ca-key.pem", "server-key.pem", "client-key.pem", "private_key.pem"} {
 		info, err := os.Stat(filepath.Join(s.DataDir(), name))
 		must(err)
 		if info.Mode().Perm() != 0o600 || string(read(s.DataDir(), name)) == string(read(other.DataDir(), name)) {
-			t.Errorf("%s (%v) is no secret", name, info.Mode())
+			t.Errorf("%s (%v) is readable by others or shared with another server", name, info.Mode())
 		}
 	}
 	root, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", InitSQL: []string{"CREATE USER certified REQUIRE X509", "CREATE USER plain IDENTIFIED WITH caching_sha2_password BY 'secret'"}})

@@ -1,10 +1,6 @@
-// Package mysqld looks after the life of one database server on this machine: it initialises a data directory, writes
-// the options file, starts mysqld or mariadbd detached from the agent, finds a running one again after the agent was
-// restarted, and stops it within bounded time. Everything of a server lies in one directory, its temporary files included.
+// Package mysqld manages the lifecycle of one local database server. It initializes the data directory, writes the option file, starts mysqld or mariadbd detached from the agent, finds the process again after an agent restart, and stops it within a bounded time. All files of a server, including temporary ones, are in one directory.
 //
-// It does not speak SQL: it knows whether a server greets, not what role it plays, and it never opens a server to writes
-// by itself: unless asked otherwise a server starts read-only. It never signals a process that it cannot prove to be this
-// server.
+// The package runs no SQL, so it knows whether a server accepts connections but not its role. A server starts read-only unless the caller requests otherwise. Signals are sent only to a process verified to be this server.
 package mysqld
 
 import (
@@ -25,31 +21,31 @@ import (
 	"time"
 )
 
-// Families of servers.
+// Server flavor names.
 const (
-	FamilyMySQL   = "mysql"
-	FamilyMariaDB = "mariadb"
+	FlavorMySQL   = "mysql"
+	FlavorMariaDB = "mariadb"
 )
 
 // maxSocketPath leaves room below the 107 bytes that the kernel allows for a Unix socket's path, because mysqld adds
 // ".lock" to it.
 const maxSocketPath = 100
 
-// ErrNotRunning says that no process of this server was found.
-var ErrNotRunning = errors.New("the server does not run")
+// ErrNotRunning means that no process of this server was found.
+var ErrNotRunning = errors.New("the server is not running")
 
 // Config describes one server. Paths must be absolute; sizes are in bytes.
 type Config struct {
-	// Dir holds everything of this server: data, temporary files, options, socket, error log.
+	// Dir holds the server's data, temporary files, option file, socket and error log.
 	Dir string
 	// Binary is mysqld or mariadbd.
 	Binary string
 	// Port and Bind are where it listens for TCP.
 	Port int
 	Bind string
-	// ServerID must be unique within the shard; 0 is refused by the servers themselves. See Server.Renumber.
+	// ServerID must be nonzero and unique within the shard. See Server.Renumber.
 	ServerID uint32
-	// ReportHost is the name under which others reach this server.
+	// ReportHost is the server's advertised host name (report_host).
 	ReportHost string
 	// BufferPoolBytes is the InnoDB buffer pool; 0 means 128 MiB.
 	BufferPoolBytes int64
@@ -57,17 +53,17 @@ type Config struct {
 	RedoLogBytes int64
 	// MaxConnections is the server's limit; 0 means 1000.
 	MaxConnections int
-	// PerformanceSchema costs about 100 MB of memory on MySQL and is off unless wanted.
+	// PerformanceSchema enables the performance schema, which uses about 100 MB of memory on MySQL.
 	PerformanceSchema bool
-	// RelaxedSync gives up crash safety of the host for speed: for throw-away servers only.
+	// RelaxedSync trades durability across host crashes for speed. Use it only for disposable servers.
 	RelaxedSync bool
-	// Extra lines are put at the end of the options file, where they win.
+	// Extra lines are appended to the option file and override earlier settings.
 	Extra []string
-	// CacheDir keeps initialised data directories to copy from; empty means CacheDefault, "off" means none.
+	// CacheDir holds data directory templates. Empty means CacheDefault, and "off" disables the cache.
 	CacheDir string
 }
 
-// Validate says what is wrong with the configuration.
+// Validate returns the first problem found in the configuration.
 func (c *Config) Validate() error {
 	switch {
 	case !filepath.IsAbs(c.Dir):
@@ -90,26 +86,26 @@ func (c *Config) Validate() error {
 		name, _, _ := strings.Cut(line, "=")
 		switch name = strings.ReplaceAll(strings.ToLower(strings.TrimSpace(name)), "_", "-"); strings.TrimPrefix(name, "loose-") {
 		case "datadir", "log-bin", "log-bin-basename", "log-bin-index", "socket", "pid-file":
-			return fmt.Errorf("extra option %q: the agent keeps the server's data, binary logs and socket below its own directory, where it looks for them; mount a disk there instead", line)
+			return fmt.Errorf("extra option %q is not allowed: the server's data, binlogs and socket must be in the tablet directory; mount a disk there instead", line)
 		}
 	}
 	return nil
 }
 
-// Server is one server of this machine. Its methods may be called from one goroutine at a time, but for Find, Binary, ID, Starts, and those that end it.
+// Server is one local database server. Only Find, Binary, ID, Starts and the methods that stop the server are safe for concurrent use.
 type Server struct {
 	cfg Config
-	// binary is what the program said of itself when it was last asked.
+	// binary is the latest result of Inspect.
 	binary atomic.Pointer[Binary]
 	// found is the process that was found last; nil before the first.
 	found atomic.Pointer[Process]
-	// asked is the process that was asked last to shut down, killed the one that was killed last; nil before the first.
-	asked, killed atomic.Pointer[Process]
-	id            atomic.Uint32
-	starts        atomic.Uint64
+	// terminated is the last process that was sent SIGTERM, and killed is the last that was sent SIGKILL. Both are initially nil.
+	terminated, killed atomic.Pointer[Process]
+	id                 atomic.Uint32
+	starts             atomic.Uint64
 }
 
-// New checks the configuration and asks the binary what it is. It changes nothing.
+// New validates the configuration and inspects the binary. It changes nothing on disk.
 func New(ctx context.Context, cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -126,19 +122,18 @@ func New(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Binary is what the server's program said about itself when it was last asked. It may be called from any goroutine.
+// Binary returns the latest result of inspecting the server binary. It is safe for concurrent use.
 func (s *Server) Binary() Binary { return *s.binary.Load() }
 
-// Renew asks the program anew what it is: it may have been upgraded since, and gets the options of its version at its next start. other says that it has
-// another version now. One that could not read the server's data is refused.
-func (s *Server) Renew(ctx context.Context) (other bool, err error) {
+// RefreshBinary inspects the binary again, so that an upgraded server starts with the options for its version. changed reports whether the version differs. It fails if the flavor differs, because that binary could not read the data.
+func (s *Server) RefreshBinary(ctx context.Context) (changed bool, err error) {
 	b, err := Inspect(ctx, s.cfg.Binary)
 	if err != nil {
 		return false, err
 	}
 	before := s.Binary()
-	if b.Family != before.Family {
-		return false, fmt.Errorf("%s is a server of the family %s now, and the data are of %s: install that again", b.Path, b.Family, before.Family)
+	if b.FlavorName != before.FlavorName {
+		return false, fmt.Errorf("%s is now a %s binary, but the data directory belongs to %s; reinstall the original flavor", b.Path, b.FlavorName, before.FlavorName)
 	}
 	s.binary.Store(&b)
 	return b.Version != before.Version, nil
@@ -149,14 +144,14 @@ func (s *Server) Addr() string {
 	return net.JoinHostPort(s.cfg.Bind, strconv.Itoa(s.cfg.Port))
 }
 
-// Dir is the directory that holds everything of this server.
+// Dir returns the directory that holds all files of this server.
 func (s *Server) Dir() string { return s.cfg.Dir }
 
 // DataDir is the server's data directory.
 func (s *Server) DataDir() string { return filepath.Join(s.cfg.Dir, "data") }
 
-// Initialised says whether the data directory exists. One that cannot be looked at does.
-func (s *Server) Initialised() bool {
+// Initialized reports whether the data directory exists. An inaccessible directory counts as existing.
+func (s *Server) Initialized() bool {
 	_, err := os.Stat(s.DataDir())
 	return !errors.Is(err, fs.ErrNotExist)
 }
@@ -164,7 +159,7 @@ func (s *Server) Initialised() bool {
 // ErrorLog is the path of the server's error log.
 func (s *Server) ErrorLog() string { return filepath.Join(s.cfg.Dir, "error.log") }
 
-// Socket is the path of the Unix socket. It lies in the server's directory unless that path would be too long.
+// Socket returns the path of the Unix socket. It is in the server's directory unless that path would be too long.
 func (s *Server) Socket() string {
 	path := filepath.Join(s.cfg.Dir, "mysqld.sock")
 	if len(path) <= maxSocketPath {
@@ -178,31 +173,30 @@ func (s *Server) optionsFile() string { return filepath.Join(s.cfg.Dir, "my.cnf"
 func (s *Server) pidFile() string     { return filepath.Join(s.cfg.Dir, "mysqld.pid") }
 func (s *Server) tmpDir() string      { return filepath.Join(s.cfg.Dir, "tmp") }
 
-// reportSize bounds the part of the error log in which LogTail looks for a crash report.
-const reportSize = 64 << 10
+// crashScanBytes bounds the part of the error log in which LogTail looks for a crash report.
+const crashScanBytes = 64 << 10
 
-// LogTail returns at most n bytes of the end of the error log, for messages to people. Of a crash report at its end, which is longer, it
-// returns what stands before the report, where the server said why it ends itself, and the report's beginning.
+// LogTail returns up to n bytes from the end of the error log, for use in error messages. If the log ends with a longer crash report, it returns the start of the report and the lines before it, which give the cause.
 func (s *Server) LogTail(n int64) string {
 	f, err := os.Open(s.ErrorLog())
 	if err != nil {
 		return ""
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err == nil && st.Size() > reportSize {
-		if _, err := f.Seek(-reportSize, io.SeekEnd); err != nil {
+	if st, err := f.Stat(); err == nil && st.Size() > crashScanBytes {
+		if _, err := f.Seek(-crashScanBytes, io.SeekEnd); err != nil {
 			return ""
 		}
 	}
-	buf, err := io.ReadAll(io.LimitReader(f, reportSize))
+	buf, err := io.ReadAll(io.LimitReader(f, crashScanBytes))
 	if err != nil {
 		return ""
 	}
-	return strings.TrimSpace(string(telling(buf, int(n))))
+	return strings.TrimSpace(string(logExcerpt(buf, int(n))))
 }
 
-// telling is the part of a log's end that says most, of at most n bytes.
-func telling(end []byte, n int) []byte {
+// logExcerpt returns the most informative n bytes, at most, of the end of an error log.
+func logExcerpt(end []byte, n int) []byte {
 	begin := max(0, len(end)-n)
 	crash := bytes.LastIndex(end, []byte(" got signal "))
 	if crash >= 0 && crash < begin && crash > bytes.LastIndex(end, []byte(" starting as process ")) {
@@ -211,7 +205,7 @@ func telling(end []byte, n int) []byte {
 	return end[begin:min(begin+n, len(end))]
 }
 
-// waitUntil asks cond at once and then every step until it holds, fails, or ctx ends.
+// waitUntil calls cond immediately and then every step, until it returns true or an error or ctx is done.
 func waitUntil(ctx context.Context, step time.Duration, cond func() (bool, error)) error {
 	t := time.NewTicker(step)
 	defer t.Stop()

@@ -15,10 +15,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-func newServer(t *testing.T, family string) *mysqld.Server {
+func newServer(t *testing.T, flavor string) *mysqld.Server {
 	t.Helper()
 	s, err := mysqld.New(t.Context(), mysqld.Config{
-		Dir: servers.TempDir(t), Binary: servers.Binary(t, family), Port: servers.FreePort(t), Bind: "127.0.0.1",
+		Dir: servers.TempDir(t), Binary: servers.Binary(t, flavor), Port: servers.FreePort(t), Bind: "127.0.0.1",
 		ServerID: 7, ReportHost: "127.0.0.1", BufferPoolBytes: 32 << 20, RedoLogBytes: 16 << 20,
 	})
 	if err != nil {
@@ -32,10 +32,10 @@ func newServer(t *testing.T, family string) *mysqld.Server {
 	return s
 }
 
-func TestLife(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s := newServer(t, family)
+func TestLifecycle(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := newServer(t, flavor)
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			if _, err := s.Find(); !errors.Is(err, mysqld.ErrNotRunning) {
@@ -45,15 +45,15 @@ func TestLife(t *testing.T) {
 				t.Fatal("started without a data directory")
 			}
 			begin := time.Now()
-			if err := s.Initialise(ctx); err != nil {
+			if err := s.Initialize(ctx); err != nil {
 				t.Fatal(err)
 			}
-			initialised := time.Now()
+			initialized := time.Now()
 			started, err := s.Start(ctx, mysqld.StartOptions{})
 			if err != nil || !started {
 				t.Fatalf("first start: %v, %v", started, err)
 			}
-			t.Logf("initialise %v, start %v", initialised.Sub(begin), time.Since(initialised))
+			t.Logf("initialize %v, start %v", initialized.Sub(begin), time.Since(initialized))
 			p, err := s.Find()
 			if err != nil {
 				t.Fatal(err)
@@ -61,7 +61,7 @@ func TestLife(t *testing.T) {
 			if started, err := s.Start(ctx, mysqld.StartOptions{}); err != nil || started {
 				t.Fatalf("second start must find the first: %v, %v", started, err)
 			}
-			// Without its pid file it is found among the processes.
+			// Find does not depend on the pid file.
 			if err := os.Remove(filepath.Join(s.Dir(), "mysqld.pid")); err != nil {
 				t.Fatal(err)
 			}
@@ -71,8 +71,8 @@ func TestLife(t *testing.T) {
 			if err := s.Kill(); err != nil {
 				t.Fatal(err)
 			}
-			if p.Alive() || s.Greets(ctx) {
-				t.Fatal("it lives on after Kill")
+			if p.Alive() || s.Responds(ctx) {
+				t.Fatal("the server is still running after Kill")
 			}
 			if started, err := s.Start(ctx, mysqld.StartOptions{Role: mysqld.RolePrimary}); err != nil || !started {
 				t.Fatalf("start after a crash: %v, %v", started, err)
@@ -96,7 +96,7 @@ func TestDetached(t *testing.T) {
 	s := newServer(t, servers.MariaDB)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	if err := s.Initialise(ctx); err != nil {
+	if err := s.Initialize(ctx); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestDetached$")
@@ -111,7 +111,7 @@ func TestDetached(t *testing.T) {
 	}
 	buf := make([]byte, 8)
 	if _, err := out.Read(buf); err != nil {
-		t.Fatalf("the starter said nothing: %v", err)
+		t.Fatalf("no output from the starter: %v", err)
 	}
 	if err := syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -120,8 +120,8 @@ func TestDetached(t *testing.T) {
 	if _, err := s.Find(); err != nil {
 		t.Fatalf("the server died with its starter: %v", err)
 	}
-	if !s.Greets(ctx) {
-		t.Fatal("the server does not greet any more")
+	if !s.Responds(ctx) {
+		t.Fatal("the server no longer responds")
 	}
 }
 

@@ -6,27 +6,25 @@ import (
 	"strings"
 )
 
-// Defaults of sizes; chosen so that six servers fit in 2 GB of memory.
+// Default sizes, chosen so that six servers fit in 2 GB of memory.
 const (
 	defaultBufferPool     = 128 << 20
 	defaultRedoLog        = 100 << 20
 	defaultMaxConnections = 1000
 	binlogExpireSeconds   = 7 * 24 * 3600
-	// maxAllowedPacket is the most that servers take. Whoever moves rows writes each whole, with all its columns: more than the statement had that changed one of them.
+	// maxAllowedPacket is the largest value that servers accept. Streams write whole rows, which can be larger than the statement that changed one column.
 	maxAllowedPacket = 1 << 30
-	// maxPreparedStatements is the most that MySQL 5.7 takes. A gateway may keep 50 on each of 300 connections, and the default of 16,382 is too few for two.
+	// maxPreparedStatements is the largest value that MySQL 5.7 accepts. A gateway may keep 50 statements on each of 300 connections, so the default of 16,382 is too low for two gateways.
 	maxPreparedStatements = 1 << 20
-	// netTimeout is after how many seconds of silence a receiver gives its source up; heartbeats come twice a second.
+	// netTimeout is replica_net_timeout in seconds. The source sends heartbeats twice a second.
 	netTimeout = 4
-	// applierThreads is how many transactions a replica applies at once. Where none is free, MySQL's coordinator asks over and over and takes a
-	// processor for itself: with four, a third of a small machine at 200 commits per second. Each takes 11 MB.
+	// applierThreads is the number of parallel applier workers, each of which uses 11 MB. MySQL's coordinator spins when no worker is free: with four workers it used a third of a small machine at 200 commits per second.
 	applierThreads = 8
-	// fillFactor is how full the pages of an index are made when it is built, in percent: the sixteenth that InnoDB leaves free in a table's own pages. Full ones split at the first write,
-	// into halves that do not fit together again, which InnoDB then tries for each entry that it purges: that makes updates of an indexed column about a sixth dearer, on both families.
+	// fillFactor is innodb_fill_factor in percent. It leaves 1/16 of each page free in a newly built index, as InnoDB does for clustered indexes. Full pages split on the first write into halves too large to merge, and InnoDB retries that merge for every purged entry. That makes updates of an indexed column about a sixth more expensive on both flavors.
 	fillFactor = 93
 )
 
-// optionLines renders the options file. What only some releases know is marked "loose", so that others ignore it.
+// optionLines renders the option file. Version-specific options have the "loose" prefix so that other versions ignore them.
 func (s *Server) optionLines(uid int) []string {
 	c, f := s.cfg, s.Binary().Flavor
 	l := []string{
@@ -53,13 +51,12 @@ func (s *Server) optionLines(uid int) []string {
 		// Enough for commits of ordinary size; newer releases of MySQL would take 64 MB.
 		"innodb-log-buffer-size = 16777216",
 		fmt.Sprintf("innodb-fill-factor = %d", fillFactor),
-		// The binary log is the truth that replicas, streams and restores live on.
+		// Replicas, streams and restores all depend on the binlog.
 		"log-bin = binlog",
 		"relay-log = relay",
 		fmt.Sprintf("binlog-expire-logs-seconds = %d", binlogExpireSeconds),
 		fmt.Sprintf("%s = %d", f.Option("replica_net_timeout"), netTimeout),
-		// A receiver whose source falls silent in the middle of the login is told to stop by a signal each two seconds, and reads again so
-		// often. By default that takes 42 s on MySQL and 23 s on MariaDB, for which a failover has to wait; with the least there is, 6 s.
+		// If the source hangs during login, stopping the receiver interrupts its read every two seconds, and the read is retried net_retry_count times. By default that delays a failover by 42 s on MySQL and 23 s on MariaDB. The minimum value reduces it to 6 s.
 		"net-retry-count = 1",
 	}
 	l = append(l, f.ReplicationOptions(applierThreads)...)
@@ -73,13 +70,11 @@ func (s *Server) optionLines(uid int) []string {
 		l = append(l, "sync-binlog = 0", "innodb-flush-log-at-trx-commit = 0", "innodb-doublewrite = OFF")
 	}
 	redo := orDefault(c.RedoLogBytes, defaultRedoLog)
-	if s.Binary().Family == FamilyMariaDB {
-		// In GTID mode the relay log is thrown away at a restart in any case; this way its remains cannot confuse.
-		// Stopping a receiver whose source is silent waits for a last word to that source: by default two seconds and more.
-		// From 11.4 on a server without replicas purges no binary logs by default, and most of a shard's have none.
+	if s.Binary().FlavorName == FlavorMariaDB {
+		// In GTID mode the relay log is discarded at a restart anyway, and relay-log-recovery ensures that no stale files interfere. Stopping a semi-sync receiver connects to the source to kill its dump thread, which by default takes over two seconds if the source is unresponsive. Since 11.4, a server without replicas does not purge binlogs by default, and most servers in a shard have none.
 		l = append(l, "relay-log-recovery = ON", "gtid-domain-id = 0", "loose-feedback = OFF", "loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
-		// No change buffer, as in 8.4 and MariaDB: with it updates of an indexed column take a tenth more processor time, also of pages that are in memory.
+		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates of an indexed column, even for cached pages.
 		l = append(l, "mysqlx = OFF", "loose-innodb-change-buffering = none")
 		if f.Option("innodb_redo_log_capacity") == "innodb_log_file_size" {
 			redo /= 2 // there are two files
@@ -93,10 +88,10 @@ func (s *Server) writeOptions() error {
 	text := strings.Join(s.optionLines(os.Geteuid()), "\n") + "\n"
 	tmp := s.optionsFile() + ".new"
 	if err := os.WriteFile(tmp, []byte(text), 0o600); err != nil {
-		return fmt.Errorf("write options of the server: %w", err)
+		return fmt.Errorf("write the server's option file: %w", err)
 	}
 	if err := os.Rename(tmp, s.optionsFile()); err != nil {
-		return fmt.Errorf("write options of the server: %w", err)
+		return fmt.Errorf("write the server's option file: %w", err)
 	}
 	return nil
 }

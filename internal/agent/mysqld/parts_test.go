@@ -22,30 +22,30 @@ func server(t *testing.T, version string) *Server {
 		t.Fatal(err)
 	}
 	s := &Server{cfg: Config{Dir: t.TempDir(), Binary: "/usr/sbin/mysqld", Port: 3306, Bind: "127.0.0.1", ServerID: 101, ReportHost: "db1"}}
-	s.binary.Store(&Binary{Path: "/usr/sbin/mysqld", Family: fl.Name(), Flavor: fl, Version: version})
+	s.binary.Store(&Binary{Path: "/usr/sbin/mysqld", FlavorName: fl.Name(), Flavor: fl, Version: version})
 	return s
 }
 
-// TestRenew: the server's package is upgraded beside a running agent.
-func TestRenew(t *testing.T) {
+// TestRefreshBinary upgrades the server binary while the agent is running.
+func TestRefreshBinary(t *testing.T) {
 	s := server(t, "8.0.20")
 	s.cfg.Binary = filepath.Join(t.TempDir(), "mysqld")
 	for _, c := range []struct {
 		version, option string
-		other, fails    bool
+		changed, fails  bool
 	}{
 		{"8.0.20", "slave_net_timeout = 4", false, false},
 		{"8.4.3", "replica_net_timeout = 4", true, false},
 		{"8.4.3", "replica_net_timeout = 4", false, false},
 		{"10.11.19-MariaDB", "replica_net_timeout = 4", false, true},
-		{"", "replica_net_timeout = 4", false, true}, // it is being replaced just now
+		{"", "replica_net_timeout = 4", false, true}, // the binary is being replaced
 	} {
 		if err := os.WriteFile(s.cfg.Binary, []byte("#!/bin/sh\necho mysqld Ver "+c.version+" for Linux\n"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		other, err := s.Renew(t.Context())
-		if other != c.other || (err != nil) != c.fails {
-			t.Errorf("%s: another %v, %v", c.version, other, err)
+		changed, err := s.RefreshBinary(t.Context())
+		if changed != c.changed || (err != nil) != c.fails {
+			t.Errorf("%s: changed %v, %v", c.version, changed, err)
 		}
 		if text := strings.Join(s.optionLines(0), "\n"); !strings.Contains(text, c.option) {
 			t.Errorf("%s lacks %q", c.version, c.option)
@@ -78,10 +78,10 @@ func TestOptionLines(t *testing.T) {
 			}
 		}
 		if lines[len(lines)-1] != "max-connections = 7" {
-			t.Errorf("%s: extra lines must come last, where they win", c.version)
+			t.Errorf("%s: extra lines must come last to take precedence", c.version)
 		}
 		if strings.Contains(strings.Join(s.optionLines(1000), "\n"), "user = ") {
-			t.Errorf("%s: only the operating system's root names a user", c.version)
+			t.Errorf("%s: the user option must be set only when running as root", c.version)
 		}
 	}
 }
@@ -144,14 +144,14 @@ func TestParseStat(t *testing.T) {
 	}
 }
 
-// TestOthersAreNotProven: a process that is not the server is never taken for it, whatever the pid file says.
-func TestOthersAreNotProven(t *testing.T) {
+// TestFindIgnoresOtherProcesses verifies that an unrelated process is never mistaken for the server, regardless of the pid file.
+func TestFindIgnoresOtherProcesses(t *testing.T) {
 	s := server(t, "8.4.3")
 	if err := os.WriteFile(s.pidFile(), fmt.Appendln(nil, os.Getpid()), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if p, err := s.Find(); err == nil {
-		t.Fatalf("this test was taken for a server: %+v", p)
+		t.Fatalf("the test process was mistaken for the server: %+v", p)
 	}
 	if err := s.Kill(); err != nil {
 		t.Fatalf("nothing runs, so there is nothing to kill: %v", err)
@@ -165,7 +165,7 @@ func TestOthersAreNotProven(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := s.removeStaleLock(); err != nil {
-			t.Errorf("a lock of process %d, which is no server: %v", pid, err)
+			t.Errorf("lock file of unrelated process %d: %v", pid, err)
 		}
 	}
 	if err := s.removeStaleLock(); err != nil {
@@ -173,8 +173,8 @@ func TestOthersAreNotProven(t *testing.T) {
 	}
 }
 
-// TestBackupIsNoServer: programs that make backups are given the server's options file too.
-func TestBackupIsNoServer(t *testing.T) {
+// TestFindIgnoresBackupTools verifies that a backup tool that uses the server's option file is not mistaken for the server.
+func TestFindIgnoresBackupTools(t *testing.T) {
 	s := server(t, "8.4.3")
 	cmd := exec.Command("/bin/sh", "-c", "read end", "/usr/bin/xtrabackup", "--defaults-file="+s.optionsFile())
 	end, err := cmd.StdinPipe()
@@ -185,14 +185,14 @@ func TestBackupIsNoServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p, err := s.Find(); err == nil {
-		t.Errorf("a backup was taken for a server: %+v", p)
+		t.Errorf("a backup tool was mistaken for the server: %+v", p)
 	}
 	end.Close()
 	_ = cmd.Wait() // its read fails
 }
 
-// TestFindIsQuick: a server that was found is found again without the disk and without a search, until it has ended.
-func TestFindIsQuick(t *testing.T) {
+// TestFindCachesProcess verifies that Find returns a known process without a search or disk access until it exits.
+func TestFindCachesProcess(t *testing.T) {
 	s := server(t, "8.4.3")
 	cmd := exec.Command("/bin/sh", "-c", "read end", "/usr/sbin/mysqld", "--defaults-file="+s.optionsFile())
 	if _, err := cmd.StdinPipe(); err != nil { // it is never written to
@@ -220,11 +220,11 @@ func TestFindIsQuick(t *testing.T) {
 	}
 }
 
-// TestStopKills: a server that does not end by itself is killed, and that is told.
+// TestStopKills verifies that Stop kills a server that ignores SIGTERM, and reports it.
 func TestStopKills(t *testing.T) {
-	for name, deaf := range map[string]bool{"it ends": false, "it does not": true} {
+	for name, ignoresTerm := range map[string]bool{"exits on SIGTERM": false, "ignores SIGTERM": true} {
 		s, trap := server(t, "8.4.3"), ""
-		if deaf {
+		if ignoresTerm {
 			trap = "trap '' TERM; "
 		}
 		cmd := exec.Command("/bin/sh", "-c", trap+"echo ready; read end", "/usr/sbin/mysqld", "--defaults-file="+s.optionsFile())
@@ -237,11 +237,11 @@ func TestStopKills(t *testing.T) {
 			t.Fatal(err)
 		}
 		limit := time.Minute
-		if deaf {
+		if ignoresTerm {
 			limit = 50 * time.Millisecond
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		if killed, err := s.Stop(ctx); killed != deaf || err != nil {
+		if killed, err := s.Stop(ctx); killed != ignoresTerm || err != nil {
 			t.Errorf("%s: killed %v, %v", name, killed, err)
 		}
 		cancel()
@@ -249,7 +249,7 @@ func TestStopKills(t *testing.T) {
 	}
 }
 
-// TestWait: the end of a process is noticed, also while nobody reaps it, and waiting ends with the context.
+// TestWait verifies that Wait detects an exit even before the process is reaped, and honors its context.
 func TestWait(t *testing.T) {
 	cmd := exec.Command("/bin/sleep", "600")
 	if err := cmd.Start(); err != nil {
@@ -274,7 +274,7 @@ func TestWait(t *testing.T) {
 		t.Errorf("a process that was killed: %v", err)
 	}
 	_ = cmd.Wait()
-	for name, p := range map[string]Process{"reaped": p, "another one with its number": {Pid: os.Getpid(), start: 1}} {
+	for name, p := range map[string]Process{"reaped": p, "PID reused": {Pid: os.Getpid(), start: 1}} {
 		if err := p.Wait(t.Context()); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -301,9 +301,9 @@ func TestSocketPath(t *testing.T) {
 func TestCopyTree(t *testing.T) {
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	contents := map[string][]byte{
-		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*holeBlock), "sub/deep/mixed": append(make([]byte, holeBlock), "end"...),
-		"tail":    append(bytes.Repeat([]byte{7}, holeBlock), make([]byte, holeBlock+5)...),
-		"stripes": bytes.Repeat(append([]byte{7}, make([]byte, 2*holeBlock-1)...), 3),
+		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*sparseBlockSize), "sub/deep/mixed": append(make([]byte, sparseBlockSize), "end"...),
+		"tail":    append(bytes.Repeat([]byte{7}, sparseBlockSize), make([]byte, sparseBlockSize+5)...),
+		"stripes": bytes.Repeat(append([]byte{7}, make([]byte, 2*sparseBlockSize-1)...), 3),
 	}
 	for name, b := range contents {
 		path := filepath.Join(from, name)
@@ -314,7 +314,7 @@ func TestCopyTree(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := hollowTree(from); err != nil {
+	if err := sparsifyTree(from); err != nil {
 		t.Fatal(err)
 	}
 	if err := copyTree(from, to); err != nil {
@@ -334,17 +334,17 @@ func TestCopyTree(t *testing.T) {
 	}
 }
 
-// TestTelling cuts the ends of logs for people.
-func TestTelling(t *testing.T) {
+// TestLogExcerpt checks which part of an error log is shown in messages.
+func TestLogExcerpt(t *testing.T) {
 	limits := strings.Repeat("Max stack size  8388608\n", 50)
 	for name, tt := range map[string]struct{ log, want string }{
-		"short":                  {"one\ntwo", "one\ntwo"},
-		"long":                   {strings.Repeat("x", 200) + "the end", strings.Repeat("x", 83) + "the end"},
-		"a report":               {strings.Repeat("x", 200) + "Assertion failure\n mysqld got signal 6 ;\n" + limits, "Assertion failure\n mysqld got signal 6 ;"},
-		"a report of long since": {"mysqld got signal 6\n" + limits + "mysqld starting as process 7\n" + limits + "ready", "ready"},
-		"a report at the end":    {"out of space\n mysqld got signal 6 ;\nbye", "out of space\n mysqld got signal 6 ;\nbye"},
+		"short":               {"one\ntwo", "one\ntwo"},
+		"long":                {strings.Repeat("x", 200) + "the end", strings.Repeat("x", 83) + "the end"},
+		"a report":            {strings.Repeat("x", 200) + "Assertion failure\n mysqld got signal 6 ;\n" + limits, "Assertion failure\n mysqld got signal 6 ;"},
+		"an old crash report": {"mysqld got signal 6\n" + limits + "mysqld starting as process 7\n" + limits + "ready", "ready"},
+		"a report at the end": {"out of space\n mysqld got signal 6 ;\nbye", "out of space\n mysqld got signal 6 ;\nbye"},
 	} {
-		got := string(telling([]byte(tt.log), 90))
+		got := string(logExcerpt([]byte(tt.log), 90))
 		if len(got) > 90 || !strings.Contains(got, tt.want) {
 			t.Errorf("%s: %q", name, got)
 		}

@@ -11,24 +11,23 @@ import (
 )
 
 const (
-	// rollBackTime bounds the start of a server on a copy and its rolling back.
-	rollBackTime = 10 * time.Minute
-	// rolledBack is what a server of MariaDB says when it has decided, before it ends; notRolledBack if it could not.
-	rolledBack    = "Please restart without --tc-heuristic-recover"
-	notRolledBack = "Heuristic crash recovery failed"
-	// backupOptions is the file by which a backup says how the server that reads it must be set up.
+	// rollbackTimeout bounds starting a server on a backup and rolling back its prepared transactions.
+	rollbackTimeout = 10 * time.Minute
+	// MariaDB prints rollbackDoneMessage before it exits from heuristic recovery, and rollbackFailedMessage if the recovery failed.
+	rollbackDoneMessage   = "Please restart without --tc-heuristic-recover"
+	rollbackFailedMessage = "Heuristic crash recovery failed"
+	// backupOptions is the option file in a backup that holds the settings needed to open it.
 	backupOptions = "backup-my.cnf"
 )
 
-// RollBackPrepared rolls back what the server that a backup of MariaDB was made of had prepared and not committed, and which no binary
-// log decides on, because the backup has none: no server starts on it else. A replica that applies in parallel has such transactions
-// whenever one of them waits for its turn; they come after all that the backup has committed, and are received again (MDEV-36025).
-// Transactions that clients prepared with XA are left as they are. dir is the prepared backup, tmp a directory for this server alone. It may be repeated.
+// RollBackPrepared rolls back the prepared but uncommitted transactions in a MariaDB backup. The backup has no binlog to resolve them, so a server would refuse to start on it. A parallel replica has such transactions whenever one waits to commit in order. They follow everything committed in the backup and are replicated again (MDEV-36025). Client XA transactions are not affected.
+//
+// dir is the prepared backup, and tmp is a private temporary directory. The call is idempotent.
 func (s *Server) RollBackPrepared(ctx context.Context, dir, tmp string) error {
-	ctx, cancel := context.WithTimeout(ctx, rollBackTime)
+	ctx, cancel := context.WithTimeout(ctx, rollbackTimeout)
 	defer cancel()
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
-		return fmt.Errorf("make a temporary directory: %w", err)
+		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
 	args := []string{
@@ -39,10 +38,10 @@ func (s *Server) RollBackPrepared(ctx context.Context, dir, tmp string) error {
 	if os.Geteuid() == 0 {
 		args = append(args, "--user=root")
 	}
-	// It ends with an error in any case.
+	// The server exits with a nonzero status even on success.
 	out, err := exec.CommandContext(ctx, s.Binary().Path, args...).CombinedOutput()
-	if said := string(out); !strings.Contains(said, rolledBack) || strings.Contains(said, notRolledBack) {
-		return fmt.Errorf("roll back prepared transactions with %s: %w: %s", s.Binary().Path, err, lastBytes(said, 600))
+	if output := string(out); !strings.Contains(output, rollbackDoneMessage) || strings.Contains(output, rollbackFailedMessage) {
+		return fmt.Errorf("roll back prepared transactions with %s: %w: %s", s.Binary().Path, err, lastBytes(output, 600))
 	}
 	return nil
 }

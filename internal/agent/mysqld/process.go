@@ -15,26 +15,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is one process, such as one that was proven to be this server. The start time tells it from a later one with the same number.
+// Process identifies an operating system process. The start time distinguishes it from a later process with the same PID.
 type Process struct {
 	Pid   int
 	start uint64
 }
 
-// ProcessOf is the process that has a number now.
+// ProcessOf returns the process that currently has the given PID.
 func ProcessOf(pid int) (Process, error) {
 	start, _, err := procStat(pid)
 	return Process{Pid: pid, start: start}, err
 }
 
-// Alive says whether this very process still exists, or any thread of it: the last one that ends gives back its ports and locks, which may
-// be a quarter of a second after the process has become a zombie.
+// Alive reports whether any thread of the process still exists. Ports and locks are released by the last thread, which may exit 250 ms after the process becomes a zombie.
 func (p Process) Alive() bool {
 	start, ended, err := procStat(p.Pid)
 	return err == nil && start == p.start && !ended
 }
 
-// Wait returns nil when the process has ended, at once if it has already, or ctx's error.
+// Wait blocks until the process has exited or ctx is done.
 func (p Process) Wait(ctx context.Context) error {
 	fd, err := unix.PidfdOpen(p.Pid, 0)
 	if errors.Is(err, unix.ESRCH) {
@@ -44,9 +43,9 @@ func (p Process) Wait(ctx context.Context) error {
 		return fmt.Errorf("watch process %d: %w", p.Pid, err)
 	}
 	defer unix.Close(fd)
-	// The number may have become another process' before it was opened.
+	// The PID may have been reused before the pidfd was opened.
 	for ctx.Err() == nil && p.Alive() {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(waitSlice.Milliseconds()))
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(contextPollInterval.Milliseconds()))
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("watch process %d: %w", p.Pid, err)
 		}
@@ -60,22 +59,21 @@ func (p Process) Wait(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// waitSlice is how long an end of the context may go unnoticed.
-const waitSlice = 200 * time.Millisecond
+// contextPollInterval is how often Wait checks its context.
+const contextPollInterval = 200 * time.Millisecond
 
-// Find looks for the running process of this server, first the one that it has found before. It fails with ErrNotRunning if there is none. It
-// asks the kernel alone, so that a disk which hangs does not hold it up, and may be called from any goroutine.
+// Find returns the server's running process, or ErrNotRunning. It checks the previously found process first. It reads only /proc, so a stalled disk cannot block it. It is safe for concurrent use.
 func (s *Server) Find() (Process, error) {
 	if p := s.found.Load(); p != nil && p.Alive() {
 		return *p, nil
 	}
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
-		return Process{}, fmt.Errorf("look for the server among the processes: %w", err)
+		return Process{}, fmt.Errorf("list processes to find the server: %w", err)
 	}
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			if p, ok := s.prove(pid); ok {
+			if p, ok := s.matchProcess(pid); ok {
 				s.found.Store(&p)
 				return p, nil
 			}
@@ -84,9 +82,8 @@ func (s *Server) Find() (Process, error) {
 	return Process{}, ErrNotRunning
 }
 
-// prove says whether the process is this server: its command line names a server's program and our options file, which programs for backups are given too. A process that is just
-// starting the server by way of a shell script counts too, since it becomes the server without changing its number.
-func (s *Server) prove(pid int) (Process, bool) {
+// matchProcess reports whether pid is this server. Its command line must name both a server binary and this server's option file, because backup tools use the same file. A wrapper script also matches, since it becomes the server under the same PID.
+func (s *Server) matchProcess(pid int) (Process, bool) {
 	start, ended, err := procStat(pid)
 	if err != nil || ended {
 		return Process{}, false
@@ -96,13 +93,13 @@ func (s *Server) prove(pid int) (Process, bool) {
 		return Process{}, false
 	}
 	want := []byte("--defaults-file=" + s.optionsFile())
-	ours, serves := false, false
+	ours, isServer := false, false
 	for _, arg := range bytes.Split(cmdline, []byte{0}) {
 		program := filepath.Base(string(arg))
 		ours = ours || bytes.Equal(arg, want)
-		serves = serves || strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd") || program == filepath.Base(s.Binary().Path)
+		isServer = isServer || strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd") || program == filepath.Base(s.Binary().Path)
 	}
-	return Process{Pid: pid, start: start}, ours && serves
+	return Process{Pid: pid, start: start}, ours && isServer
 }
 
 // procStat reads when a process was started (in clock ticks since boot), and whether it has ended with all of its threads.
@@ -114,30 +111,28 @@ func procStat(pid int) (start uint64, ended bool, err error) {
 	return parseStat(string(b))
 }
 
-// parseStat takes the fields 3 (state), 20 (number of threads) and 22 (start time) of /proc/PID/stat; the program's name before them may
-// contain anything, so it counts from the last parenthesis. A process is a zombie as soon as its first thread has ended.
+// parseStat extracts fields 3 (state), 20 (thread count) and 22 (start time) from /proc/PID/stat. The command name before them may contain any character, so fields are counted from the last parenthesis. A process is a zombie as soon as its main thread exits.
 func parseStat(line string) (start uint64, ended bool, err error) {
 	i := strings.LastIndexByte(line, ')')
 	if i < 0 {
-		return 0, false, errors.New("no program name in the process' state")
+		return 0, false, errors.New("parse process stat: no command name")
 	}
 	f := strings.Fields(line[i+1:])
 	if len(f) < 20 {
-		return 0, false, fmt.Errorf("only %d fields in the process' state", len(f))
+		return 0, false, fmt.Errorf("parse process stat: only %d fields", len(f))
 	}
 	threads, err := strconv.ParseUint(f[17], 10, 32)
 	if err != nil {
-		return 0, false, fmt.Errorf("number of threads of the process: %w", err)
+		return 0, false, fmt.Errorf("parse process thread count: %w", err)
 	}
 	start, err = strconv.ParseUint(f[19], 10, 64)
 	if err != nil {
-		return 0, false, fmt.Errorf("start time of the process: %w", err)
+		return 0, false, fmt.Errorf("parse process start time: %w", err)
 	}
 	return start, (f[0] == "Z" || f[0] == "X") && threads <= 1, nil
 }
 
-// removeStaleLock removes the socket's lock file of a dead server, because mysqld refuses to start as long as any process
-// has the number in it.
+// removeStaleLock removes the socket lock file of a dead server. mysqld refuses to start while any process has the PID in that file.
 func (s *Server) removeStaleLock() error {
 	lock := s.Socket() + ".lock"
 	b, err := os.ReadFile(lock)
@@ -148,12 +143,12 @@ func (s *Server) removeStaleLock() error {
 		return fmt.Errorf("read the socket's lock file: %w", err)
 	}
 	if pid, err := strconv.Atoi(strings.TrimSpace(string(b))); err == nil {
-		if _, ok := s.prove(pid); ok {
+		if _, ok := s.matchProcess(pid); ok {
 			return fmt.Errorf("process %d still holds the socket %s", pid, s.Socket())
 		}
 	}
 	if err := os.Remove(lock); err != nil {
-		return fmt.Errorf("remove the socket's lock file of a dead server: %w", err)
+		return fmt.Errorf("remove the stale socket lock file: %w", err)
 	}
 	return nil
 }

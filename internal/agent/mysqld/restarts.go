@@ -6,29 +6,27 @@ import (
 )
 
 const (
-	// restartFirst and restartMost bound the pause between two starts of a server that does not stay up.
-	restartFirst = time.Second
-	restartMost  = 30 * time.Second
-	// stayedUp is how long a server must have run for its next death to count as a first one.
-	stayedUp = time.Minute
-	// giveWay is how long the start of a server that has died is put off where a replica takes over meanwhile. That takes half a second, and
-	// a server that starts takes a second of two processors, which the replica needs. One that is back in the middle of it takes writes that
-	// nobody acknowledges any more, and their clients are left in doubt a second time.
-	giveWay = time.Second
+	// minRestartDelay and maxRestartDelay bound the backoff for a server that keeps crashing.
+	minRestartDelay = time.Second
+	maxRestartDelay = 30 * time.Second
+	// backoffResetUptime is how long a server must run for the backoff to be reset.
+	backoffResetUptime = time.Minute
+	// failoverGracePeriod delays the restart of a crashed primary while a replica takes over. The failover takes half a second, and a starting server uses two CPUs for a second, which the replica needs. A primary that returned during the failover would also accept writes that no replica acknowledges, leaving clients with unknown commit outcomes a second time.
+	failoverGracePeriod = time.Second
 )
 
-// Restarts spaces out the starts of a server that dies again and again.
-type Restarts struct {
-	pause time.Duration
-	next  time.Time
-	since time.Time
-	why   string
-	// up says that the server was seen running since its last start was put off.
+// RestartBackoff delays the restarts of a server that crashes repeatedly.
+type RestartBackoff struct {
+	delay     time.Duration
+	next      time.Time
+	since     time.Time
+	lastError string
+	// up is true if the server has been seen running since the last call to Due.
 	up bool
 }
 
-// Running says whether the server runs, or nobody can tell.
-func (r *Restarts) Running(s *Server) (bool, error) {
+// Running reports whether the server is running. It returns true and an error if that cannot be determined.
+func (r *RestartBackoff) Running(s *Server) (bool, error) {
 	_, err := s.Find()
 	if errors.Is(err, ErrNotRunning) {
 		return false, nil
@@ -37,35 +35,34 @@ func (r *Restarts) Running(s *Server) (bool, error) {
 	return true, err
 }
 
-// Due says whether a start may be tried now. A server that has just died gives way first where replaceable says that a replica takes over sooner
-// than it would be back.
-func (r *Restarts) Due(now time.Time, replaceable bool) bool {
-	if until := now.Add(giveWay); r.up && replaceable && r.next.Before(until) {
+// Due reports whether a start may be attempted now. replaceable means that a failover is faster than a restart. A server that has just crashed then waits for failoverGracePeriod first.
+func (r *RestartBackoff) Due(now time.Time, replaceable bool) bool {
+	if until := now.Add(failoverGracePeriod); r.up && replaceable && r.next.Before(until) {
 		r.next = until
 	}
 	r.up = false
 	return !now.Before(r.next)
 }
 
-// Tried notes an attempt and puts the next one off.
-func (r *Restarts) Tried(now time.Time) {
-	if !r.since.IsZero() && now.Sub(r.since) > stayedUp {
-		r.pause = 0
+// RecordAttempt records a start attempt and schedules the next one.
+func (r *RestartBackoff) RecordAttempt(now time.Time) {
+	if !r.since.IsZero() && now.Sub(r.since) > backoffResetUptime {
+		r.delay = 0
 	}
-	r.pause = min(max(2*r.pause, restartFirst), restartMost)
-	r.next, r.since = now.Add(r.pause), now
+	r.delay = min(max(2*r.delay, minRestartDelay), maxRestartDelay)
+	r.next, r.since = now.Add(r.delay), now
 }
 
-// Failed notes what came of the last attempt; nil if the server started.
-func (r *Restarts) Failed(err error) {
-	r.why = ""
+// RecordResult records the result of the last attempt. err is nil if the server started.
+func (r *RestartBackoff) RecordResult(err error) {
+	r.lastError = ""
 	if err != nil {
-		r.why = err.Error()
+		r.lastError = err.Error()
 	}
 }
 
-// Why is why the last attempt failed, empty if it did not.
-func (r *Restarts) Why() string { return r.why }
+// LastError returns the error of the last attempt, or "" if it succeeded.
+func (r *RestartBackoff) LastError() string { return r.lastError }
 
-// Next is when the next start may be tried.
-func (r *Restarts) Next() time.Time { return r.next }
+// Next returns the earliest time of the next attempt.
+func (r *RestartBackoff) Next() time.Time { return r.next }

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-func TestRestarts(t *testing.T) {
-	var r Restarts
+func TestRestartBackoff(t *testing.T) {
+	var r RestartBackoff
 	now := time.Unix(1000, 0)
 	if !r.Due(now, false) {
 		t.Fatal("the first start must not wait")
 	}
 	for _, want := range []time.Duration{1, 2, 4, 8, 16, 30, 30} {
-		r.Tried(now)
+		r.RecordAttempt(now)
 		if r.Due(now.Add(want*time.Second-1), false) {
 			t.Errorf("due before %ds", want)
 		}
@@ -22,28 +22,28 @@ func TestRestarts(t *testing.T) {
 			t.Errorf("not due after %ds", want)
 		}
 	}
-	now = now.Add(2 * stayedUp)
-	r.Tried(now)
-	if !r.Due(now.Add(restartFirst), false) {
-		t.Error("a server that stayed up starts again at once")
+	now = now.Add(2 * backoffResetUptime)
+	r.RecordAttempt(now)
+	if !r.Due(now.Add(minRestartDelay), false) {
+		t.Error("the backoff was not reset after the server stayed up")
 	}
 }
 
-// TestRestartsSayWhy keeps the reason of the last failure until a start succeeds.
-func TestRestartsSayWhy(t *testing.T) {
-	var r Restarts
-	r.Tried(time.Unix(1000, 0))
-	r.Failed(errors.New("no room"))
-	if r.Why() != "no room" || r.Next() != time.Unix(1001, 0) {
-		t.Errorf("%q, again at %v", r.Why(), r.Next())
+// TestRestartBackoffLastError verifies that the last error is kept until a start succeeds.
+func TestRestartBackoffLastError(t *testing.T) {
+	var r RestartBackoff
+	r.RecordAttempt(time.Unix(1000, 0))
+	r.RecordResult(errors.New("no room"))
+	if r.LastError() != "no room" || r.Next() != time.Unix(1001, 0) {
+		t.Errorf("%q, again at %v", r.LastError(), r.Next())
 	}
-	if r.Failed(nil); r.Why() != "" {
-		t.Errorf("after a start: %q", r.Why())
+	if r.RecordResult(nil); r.LastError() != "" {
+		t.Errorf("after a start: %q", r.LastError())
 	}
 }
 
-// TestGiveWay: only who has died while it was looked at leaves its place to a replica, once.
-func TestGiveWay(t *testing.T) {
+// TestFailoverGracePeriod verifies that the grace period applies once, and only to a replaceable server that crashed while the agent was watching it.
+func TestFailoverGracePeriod(t *testing.T) {
 	now := time.Unix(1000, 0)
 	for _, c := range []struct {
 		name            string
@@ -51,10 +51,10 @@ func TestGiveWay(t *testing.T) {
 		want            time.Duration
 	}{
 		{"started with its agent", false, true, 0},
-		{"died, and nobody takes over", true, false, 0},
-		{"died, and a replica takes over", true, true, giveWay},
+		{"crashed, no failover expected", true, false, 0},
+		{"crashed, failover expected", true, true, failoverGracePeriod},
 	} {
-		r := Restarts{up: c.up}
+		r := RestartBackoff{up: c.up}
 		if r.Due(now, c.replaceable) != (c.want == 0) || !r.Due(now.Add(c.want), c.replaceable) {
 			t.Errorf("%s: due at %v, want %v later", c.name, r.Next(), c.want)
 		}

@@ -12,15 +12,14 @@ import (
 )
 
 const (
-	// killWait is how long a process may take to end after SIGKILL: it may be writing a core or be in disk wait.
-	killWait = 10 * time.Second
-	// greetTime bounds one attempt to be greeted on the local socket.
-	greetTime = 2 * time.Second
-	pollStep  = 10 * time.Millisecond
+	// killTimeout is how long a process may take to exit after SIGKILL. It may be dumping core or blocked on disk I/O.
+	killTimeout = 10 * time.Second
+	// handshakeTimeout bounds one attempt to read the handshake packet from the local socket.
+	handshakeTimeout = 2 * time.Second
+	pollInterval     = 10 * time.Millisecond
 )
 
-// Role is what a server will be once it is up. It decides how MariaDB recovers from a crash: a coming replica cuts from
-// its binary log what the engine had not committed, since nobody has acknowledged it; a returning primary must keep it.
+// Role is the role that a server will have after it starts. It determines how MariaDB performs crash recovery. A replica truncates from its binlog the transactions that the engine had not committed, because they were never acknowledged. A primary must keep them.
 type Role int
 
 // Roles of a starting server.
@@ -29,20 +28,19 @@ const (
 	RolePrimary
 )
 
-// StartOptions say how to start a server. The zero value is the safe one: fenced, to be a replica.
+// StartOptions controls how a server starts. The zero value is safe: it starts a fenced replica.
 type StartOptions struct {
 	Role Role
-	// Open starts the server writable: for throw-away servers that no agent looks after.
+	// Open starts the server writable. Use it only for disposable servers that have no agent.
 	Open bool
 }
 
-// Start starts the server detached from this process, unless it runs already, and waits until it greets or ctx ends.
-// started says whether it was this call that started it.
+// Start starts the server as a detached process unless it is already running, and waits until it responds or ctx is done. started reports whether this call launched it.
 func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err error) {
 	p, err := s.Find()
 	switch {
 	case err == nil:
-		return false, s.waitGreeting(ctx, p)
+		return false, s.waitResponding(ctx, p)
 	case !errors.Is(err, ErrNotRunning):
 		return false, err
 	}
@@ -50,7 +48,7 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 		return false, fmt.Errorf("start the server: it has no data directory: %w", err)
 	}
 	if err := os.MkdirAll(s.tmpDir(), 0o750); err != nil {
-		return false, fmt.Errorf("make the server's temporary directory: %w", err)
+		return false, fmt.Errorf("create the server's temporary directory: %w", err)
 	}
 	if err := s.removeStaleLock(); err != nil {
 		return false, err
@@ -63,11 +61,10 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 	if err != nil {
 		return false, err
 	}
-	return true, s.waitGreeting(ctx, p)
+	return true, s.waitResponding(ctx, p)
 }
 
-// launch runs the server in a session of its own: signals to the agent's terminal or process group do not reach it, and
-// it outlives the agent. As long as the agent lives it must reap the server, or its number would stay taken.
+// launch runs the server in its own session, so that it outlives the agent and receives no signals from the agent's terminal or process group. While the agent runs it must reap the server, which would otherwise remain a zombie.
 func (s *Server) launch(o StartOptions) (Process, error) {
 	log, err := os.OpenFile(s.ErrorLog(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
 	if err != nil {
@@ -83,15 +80,14 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 	}
 	pid := cmd.Process.Pid
 	p, err := ProcessOf(pid)
-	go func() { _ = cmd.Wait() }() // ends with the server; its exit is noticed by Process.Alive
+	go func() { _ = cmd.Wait() }() // only reaps; Process.Alive detects the exit
 	if err != nil {
-		return Process{}, fmt.Errorf("%s ended at once: %s", s.Binary().Path, s.LogTail(800))
+		return Process{}, fmt.Errorf("%s exited immediately: %s", s.Binary().Path, s.LogTail(800))
 	}
 	return p, nil
 }
 
-// startArgs are the options that depend on this start and so are not in the options file. After a crash rows that nobody
-// acknowledged may be visible at once, so applications are kept out until the role is known.
+// startArgs returns the options that vary per start and are therefore not in the option file. Unacknowledged rows may be visible right after crash recovery, so the server stays fenced until it has its role.
 func (s *Server) startArgs(o StartOptions) []string {
 	if o.Open {
 		return nil
@@ -103,30 +99,29 @@ func (s *Server) startArgs(o StartOptions) []string {
 	return args
 }
 
-// waitGreeting waits until the server greets on its socket, ends, or ctx does.
-func (s *Server) waitGreeting(ctx context.Context, p Process) error {
-	err := waitUntil(ctx, pollStep, func() (bool, error) {
+// waitResponding waits until the server responds on its socket, the process exits or ctx is done.
+func (s *Server) waitResponding(ctx context.Context, p Process) error {
+	err := waitUntil(ctx, pollInterval, func() (bool, error) {
 		if !p.Alive() {
-			return false, fmt.Errorf("the server ended while starting; its log ends with: %s", s.LogTail(1200))
+			return false, fmt.Errorf("the server exited during startup; its error log ends with: %s", s.LogTail(1200))
 		}
-		return s.Greets(ctx), nil
+		return s.Responds(ctx), nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the server did not become ready in time; its log ends with: %s: %w", s.LogTail(600), err)
+		return fmt.Errorf("the server did not become ready in time; its error log ends with: %s: %w", s.LogTail(600), err)
 	}
 	return err
 }
 
-// Greets says whether a server answers on the local socket with a greeting or with an error of the protocol, such as too
-// many connections. It needs no account.
-func (s *Server) Greets(ctx context.Context) bool {
-	d := net.Dialer{Timeout: greetTime}
+// Responds reports whether the server sends a handshake or an error packet, such as "too many connections", on the local socket. It does not log in.
+func (s *Server) Responds(ctx context.Context) bool {
+	d := net.Dialer{Timeout: handshakeTimeout}
 	c, err := d.DialContext(ctx, "unix", s.Socket())
 	if err != nil {
 		return false
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(greetTime)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return false
 	}
 	var head [5]byte
@@ -134,25 +129,23 @@ func (s *Server) Greets(ctx context.Context) bool {
 	return err == nil && n == len(head) && (head[4] == 10 || head[4] == 0xff)
 }
 
-// Terminate asks the server to shut down, and does not wait for its end. Commits that wait for an acknowledgement may be
-// answered OK by a server that shuts down, so the clients must have been cut before. It fails with ErrNotRunning if there is none.
+// Terminate sends SIGTERM to the server without waiting for it to exit, or returns ErrNotRunning. The caller must disconnect clients first, because during shutdown the server may report success for commits that are waiting for a semi-sync ACK.
 func (s *Server) Terminate() (Process, error) {
 	p, err := s.Find()
 	if err != nil {
 		return p, err
 	}
-	s.asked.Store(&p)
+	s.terminated.Store(&p)
 	return p, signal(p, syscall.SIGTERM)
 }
 
-// Ending says whether the server that runs was asked to shut down.
-func (s *Server) Ending() bool {
-	p := s.asked.Load()
+// ShuttingDown reports whether the running server has been asked to shut down.
+func (s *Server) ShuttingDown() bool {
+	p := s.terminated.Load()
 	return p != nil && p.Alive()
 }
 
-// Stop is Terminate, and waits for the server's end until ctx ends; then it kills it. killed says that the server was killed, by this call or by
-// another one meanwhile. A server that does not run is success.
+// Stop calls Terminate and waits for the server to exit. It kills the server if ctx is done first. killed reports whether this or a concurrent call killed it. Stopping a server that is not running succeeds.
 func (s *Server) Stop(ctx context.Context) (killed bool, err error) {
 	p, err := s.Terminate()
 	if errors.Is(err, ErrNotRunning) {
@@ -161,14 +154,14 @@ func (s *Server) Stop(ctx context.Context) (killed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if waitUntil(ctx, pollStep, func() (bool, error) { return !p.Alive(), nil }) != nil {
+	if waitUntil(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }) != nil {
 		err = s.kill(p)
 	}
 	last := s.killed.Load()
 	return last != nil && *last == p, err
 }
 
-// Kill ends the server at once, as a crash does, and waits until the process is gone.
+// Kill sends SIGKILL to the server and waits for the process to exit.
 func (s *Server) Kill() error {
 	p, err := s.Find()
 	if errors.Is(err, ErrNotRunning) {
@@ -188,10 +181,10 @@ func (s *Server) kill(p Process) error {
 	if err := signal(p, syscall.SIGKILL); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), killWait)
+	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 	defer cancel()
-	if err := waitUntil(ctx, pollStep, func() (bool, error) { return !p.Alive(), nil }); err != nil {
-		return fmt.Errorf("server process %d does not end after SIGKILL: %w", p.Pid, err)
+	if err := waitUntil(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }); err != nil {
+		return fmt.Errorf("server process %d did not exit after SIGKILL: %w", p.Pid, err)
 	}
 	return nil
 }

@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// TestRenumber: a drawn id outlasts the agent, and is not taken by another tablet that has a copy of the directory.
+// TestRenumber verifies that a new server_id survives an agent restart, and is ignored by another tablet with a copy of the directory.
 func TestRenumber(t *testing.T) {
 	s := server(t, "8.4.3")
 	id, err := s.Renumber()
 	if err != nil || id != s.ID() || !slices.Contains(s.optionLines(1), fmt.Sprintf("server-id = %d", id)) {
-		t.Fatalf("it has drawn %d and is to have %d: %v", id, s.ID(), err)
+		t.Fatalf("Renumber returned %d, ID returned %d: %v", id, s.ID(), err)
 	}
 	for configured, want := range map[uint32]uint32{101: id, 102: 102} {
 		next := &Server{cfg: Config{Dir: s.Dir(), ServerID: configured}}

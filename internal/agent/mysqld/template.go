@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// templateFormat changes when templates made by older releases must not be used any more.
+	// templateFormat is incremented to invalidate the templates created by older releases.
 	templateFormat = 2
-	// initTime bounds the initialisation of a data directory: 3 s on an idle machine of 2 cores.
-	initTime = 3 * time.Minute
+	// initTimeout bounds the initialization of a data directory, which takes 3 s on an idle 2-core machine.
+	initTimeout = 3 * time.Minute
 )
 
-// CacheDefault is the directory for initialised data directories of this user, or "off" if the user has no cache.
+// CacheDefault returns the user's cache directory for data directory templates, or "off" if there is none.
 func CacheDefault() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
@@ -31,16 +31,14 @@ func CacheDefault() string {
 	return filepath.Join(dir, "pelorus", "datadir")
 }
 
-// Initialise makes the data directory if there is none, as a copy of one that this binary has initialised before. On 2 cores
-// and an ordinary disk MySQL 9.7 takes 3.3 s to initialise and 0.3 s to be copied, MariaDB 10.11 0.6 s and 0.3 s. It appears whole or not at all. A data directory that exists is
-// left as it is.
-func (s *Server) Initialise(ctx context.Context) error {
-	if s.Initialised() {
+// Initialize atomically creates the data directory unless it exists, by copying a template that was initialized with the same binary. On 2 cores a copy takes 0.3 s, while initialization takes 3.3 s for MySQL 9.7 and 0.6 s for MariaDB 10.11.
+func (s *Server) Initialize(ctx context.Context) error {
+	if s.Initialized() {
 		return nil
 	}
 	for _, dir := range []string{s.cfg.Dir, s.tmpDir()} {
 		if err := os.MkdirAll(dir, 0o750); err != nil {
-			return fmt.Errorf("make directory of the server: %w", err)
+			return fmt.Errorf("create the server directory: %w", err)
 		}
 	}
 	building := s.DataDir() + ".building"
@@ -52,7 +50,7 @@ func (s *Server) Initialise(ctx context.Context) error {
 		cache = CacheDefault()
 	}
 	if cache == "off" {
-		if err := s.initialiseInto(ctx, building); err != nil {
+		if err := s.initializeInto(ctx, building); err != nil {
 			return err
 		}
 	} else {
@@ -61,32 +59,32 @@ func (s *Server) Initialise(ctx context.Context) error {
 			return err
 		}
 		if err := copyTree(tmpl, building); err != nil {
-			return fmt.Errorf("copy the initialised data directory %s: %w", tmpl, err)
+			return fmt.Errorf("copy data directory template %s: %w", tmpl, err)
 		}
 		if s.Binary().Flavor.Has(flavor.FindsKeys) {
-			if err := makeKeys(building); err != nil {
-				return fmt.Errorf("make the server's keys: %w", err)
+			if err := generateKeys(building); err != nil {
+				return fmt.Errorf("generate the server's keys: %w", err)
 			}
 		}
 	}
 	if err := os.Rename(building, s.DataDir()); err != nil {
-		return fmt.Errorf("put the data directory in place: %w", err)
+		return fmt.Errorf("install the data directory: %w", err)
 	}
 	return nil
 }
 
-// template returns the initialised data directory of this binary, made by whoever comes first.
+// template returns the template directory for this binary, creating it on first use.
 func (s *Server) template(ctx context.Context, cache string) (string, error) {
 	dir := filepath.Join(cache, s.Binary().key)
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
 	if err := os.MkdirAll(cache, 0o700); err != nil {
-		return "", fmt.Errorf("make the cache of data directories: %w", err)
+		return "", fmt.Errorf("create the template cache: %w", err)
 	}
-	lock, err := filelock.Take(ctx, dir+".lock", 0o600) // somebody else may be making it
+	lock, err := filelock.Acquire(ctx, dir+".lock", 0o600) // another process may be creating the template
 	if err != nil {
-		return "", fmt.Errorf("lock the cache of data directories: %w", err)
+		return "", fmt.Errorf("lock the template cache: %w", err)
 	}
 	defer lock.Unlock()
 	if _, err := os.Stat(dir); err == nil {
@@ -96,44 +94,42 @@ func (s *Server) template(ctx context.Context, cache string) (string, error) {
 	if err := os.RemoveAll(building); err != nil {
 		return "", fmt.Errorf("remove an unfinished template: %w", err)
 	}
-	if err := s.initialiseInto(ctx, building); err != nil {
+	if err := s.initializeInto(ctx, building); err != nil {
 		return "", err
 	}
 	if err := dropIdentity(building); err != nil {
 		return "", err
 	}
-	if err := hollowTree(building); err != nil {
-		return "", fmt.Errorf("leave the zeroes out of the template: %w", err)
+	if err := sparsifyTree(building); err != nil {
+		return "", fmt.Errorf("make the template sparse: %w", err)
 	}
 	if err := os.Rename(building, dir); err != nil {
-		return "", fmt.Errorf("put the template in place: %w", err)
+		return "", fmt.Errorf("install the template: %w", err)
 	}
 	return dir, nil
 }
 
-// dropIdentity removes what must differ between servers: the server's uuid, keys and certificates. Each copy gets
-// its own, by makeKeys or when the server starts.
+// dropIdentity removes the files that must be unique to each server: the server UUID, keys and certificates. Each copy gets new ones from generateKeys or at its first start.
 func dropIdentity(dir string) error {
 	pems, err := filepath.Glob(filepath.Join(dir, "*.pem"))
 	if err != nil {
-		return fmt.Errorf("look for keys in the template: %w", err)
+		return fmt.Errorf("list keys in the template: %w", err)
 	}
 	for _, f := range append(pems, filepath.Join(dir, "auto.cnf")) {
 		if err := os.Remove(f); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove the identity of the template: %w", err)
+			return fmt.Errorf("remove the UUID and keys from the template: %w", err)
 		}
 	}
 	return nil
 }
 
-// initialiseInto runs the server's own initialisation. Nothing of it is worth a disk flush: a crash leaves a directory
-// under a name that nobody uses.
-func (s *Server) initialiseInto(ctx context.Context, dir string) error {
-	ctx, cancel := context.WithTimeout(ctx, initTime)
+// initializeInto runs the server's initialization command. It skips disk flushes, because a crash leaves only a temporary directory that is never used.
+func (s *Server) initializeInto(ctx context.Context, dir string) error {
+	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
 	tmp := dir + ".tmp"
 	if err := os.MkdirAll(tmp, 0o700); err != nil {
-		return fmt.Errorf("make a temporary directory: %w", err)
+		return fmt.Errorf("create a temporary directory: %w", err)
 	}
 	defer os.RemoveAll(tmp)
 	cmd, err := s.initCommand(ctx, dir, tmp)
@@ -143,7 +139,7 @@ func (s *Server) initialiseInto(ctx context.Context, dir string) error {
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		os.RemoveAll(dir)
-		return fmt.Errorf("initialise a data directory with %s: %w: %s", cmd.Path, err, lastBytes(string(out), 600))
+		return fmt.Errorf("initialize a data directory with %s: %w: %s", cmd.Path, err, lastBytes(string(out), 600))
 	}
 	return nil
 }
@@ -153,7 +149,7 @@ func (s *Server) initCommand(ctx context.Context, dir, tmp string) (*exec.Cmd, e
 	if os.Geteuid() == 0 {
 		args = append(args, "--user=root")
 	}
-	if s.Binary().Family == FamilyMySQL {
+	if s.Binary().FlavorName == FlavorMySQL {
 		args = append(args, "--initialize-insecure", "--skip-log-bin", "--loose-innodb-redo-log-capacity=33554432")
 		return exec.CommandContext(ctx, s.Binary().Path, args...), nil
 	}

@@ -12,45 +12,45 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// Confirm asks a peer to confirm the reign of this tablet, whose alias and record are self and own. Agents of 0.1 cannot: one that knows of no
-// newer term, and whose server replicates from this one's, has not helped to end the reign. Then seen is true, and the answer is for as long as
-// whoever ends a reign waits for such a tablet after he has stopped its receiver.
-func (p *Peers) Confirm(ctx context.Context, t *topov1.Tablet, self string, own *topov1.Tablet, term uint64) (answer *tabletv1.ConfirmReignResponse, seen bool, err error) {
+// RequestGrant asks peer t for a lease grant. self and own are this tablet's alias and record.
+//
+// Agents of release 0.1 do not implement the RPC, so the grant is inferred from their status and inferred is true. Such a peer has not helped to end the term if it knows no newer term and still replicates from this server. The inferred grant lasts as long as a reparent waits after stopping that peer's receiver.
+func (p *Peers) RequestGrant(ctx context.Context, t *topov1.Tablet, self string, own *topov1.Tablet, term uint64) (grant *tabletv1.ConfirmReignResponse, inferred bool, err error) {
 	resp, err := p.Client(t).ConfirmReign(ctx, connect.NewRequest(&tabletv1.ConfirmReignRequest{Alias: &self, Term: &term}))
 	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		answer, err = p.look(ctx, t, own, term)
-		return answer, true, err
+		grant, err = p.inferGrant(ctx, t, own, term)
+		return grant, true, err
 	}
 	if err != nil {
-		return nil, false, fmt.Errorf("ask %s to confirm the reign: %w", t.GetAlias(), err)
+		return nil, false, fmt.Errorf("request a lease grant from %s: %w", t.GetAlias(), err)
 	}
 	if resp.Msg.ConfirmedFor != nil {
-		p.confirmed(t.GetAlias(), term)
+		p.recordGrant(t.GetAlias(), term)
 	}
 	return resp.Msg, false, nil
 }
 
-// look answers in a peer's place by its status. What that leaves out confirms nothing.
-func (p *Peers) look(ctx context.Context, t, own *topov1.Tablet, term uint64) (*tabletv1.ConfirmReignResponse, error) {
+// inferGrant derives a grant or refusal from a peer's status. Missing fields result in a refusal.
+func (p *Peers) inferGrant(ctx context.Context, t, own *topov1.Tablet, term uint64) (*tabletv1.ConfirmReignResponse, error) {
 	resp, err := p.Client(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
-		return nil, fmt.Errorf("ask %s, which cannot confirm a reign, for its status: %w", t.GetAlias(), err)
+		return nil, fmt.Errorf("read the status of %s, which does not support lease grants: %w", t.GetAlias(), err)
 	}
-	st, answer := resp.Msg.GetStatus(), &tabletv1.ConfirmReignResponse{}
+	st, grant := resp.Msg.GetStatus(), &tabletv1.ConfirmReignResponse{}
 	r := st.GetReplication()
 	from := address(r.GetSourceHost(), r.GetSourcePort())
 	refusal := ""
 	switch {
 	case st == nil || st.Term == nil:
-		refusal = "its agent cannot confirm a reign, and does not say which term it has seen"
+		refusal = "its agent does not support lease grants and does not report its term"
 	case st.GetTerm() > term:
-		answer.NewerTerm, refusal = st.Term, fmt.Sprintf("term %d is known there", st.GetTerm())
+		grant.NewerTerm, refusal = st.Term, fmt.Sprintf("it has seen newer term %d", st.GetTerm())
 	case r.GetReceiver() != "Yes" || own.GetMysqlPort() == 0 || from != serverAddr(own):
-		refusal = "its agent cannot confirm a reign, and its server is not known to replicate from here"
+		refusal = "its agent does not support lease grants, and its server is not known to replicate from this one"
 	default:
-		answer.ConfirmedFor = durationpb.New(reign.Promise)
-		return answer, nil
+		grant.ConfirmedFor = durationpb.New(reign.GrantTTL)
+		return grant, nil
 	}
-	answer.Refusal = &refusal
-	return answer, nil
+	grant.Refusal = &refusal
+	return grant, nil
 }

@@ -17,54 +17,53 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// agent answers as one of this release does, or one of 0.1 if confirm is nil.
-type agent struct {
+// fakeAgent responds like an agent of this release, or of release 0.1 if confirm is nil.
+type fakeAgent struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
 	confirm func() (*tabletv1.ConfirmReignResponse, error)
 	status  *tabletv1.FullStatus
 }
 
-func (a *agent) ConfirmReign(context.Context, *connect.Request[tabletv1.ConfirmReignRequest]) (*connect.Response[tabletv1.ConfirmReignResponse], error) {
+func (a *fakeAgent) ConfirmReign(context.Context, *connect.Request[tabletv1.ConfirmReignRequest]) (*connect.Response[tabletv1.ConfirmReignResponse], error) {
 	answer, err := a.confirm()
 	return connect.NewResponse(answer), err
 }
 
-func (a *agent) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (a *fakeAgent) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: a.status}), nil
 }
 
-// TestConfirm: an agent that knows the question answers for itself. Of an older one it counts that its server replicates from here, and nothing
-// that it leaves out.
-func TestConfirm(t *testing.T) {
+// TestRequestGrant verifies that a current agent's response is used as is. For an older agent, a grant is inferred only if its status shows replication from this server.
+func TestRequestGrant(t *testing.T) {
 	own := tablet(1, 3306)
-	following := func(change func(*tabletv1.FullStatus)) *agent {
+	replicating := func(change func(*tabletv1.FullStatus)) *fakeAgent {
 		st := &tabletv1.FullStatus{Term: proto.Uint64(7), Replication: &tabletv1.ReplicationStatus{
 			Receiver: proto.String("Yes"), SourceHost: own.Host, SourcePort: own.MysqlPort,
 		}}
 		change(st)
-		return &agent{status: st}
+		return &fakeAgent{status: st}
 	}
-	says := func(answer *tabletv1.ConfirmReignResponse, err error) *agent {
-		a := following(func(*tabletv1.FullStatus) {})
+	responding := func(answer *tabletv1.ConfirmReignResponse, err error) *fakeAgent {
+		a := replicating(func(*tabletv1.FullStatus) {})
 		a.confirm = func() (*tabletv1.ConfirmReignResponse, error) { return answer, err }
 		return a
 	}
 	for name, tt := range map[string]struct {
-		agent               *agent
-		confirms, seen, bad bool
-		newer               uint64
+		agent                   *fakeAgent
+		confirms, inferred, bad bool
+		newer                   uint64
 	}{
-		"yes":                       {agent: says(&tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.Promise)}, nil), confirms: true},
-		"no":                        {agent: says(&tabletv1.ConfirmReignResponse{Refusal: proto.String("no")}, nil)},
-		"an error":                  {agent: says(nil, connect.NewError(connect.CodeInternal, errors.New("its disk is full"))), bad: true},
-		"older: follows":            {agent: following(func(*tabletv1.FullStatus) {}), confirms: true, seen: true},
-		"older: a newer term":       {agent: following(func(s *tabletv1.FullStatus) { s.Term = proto.Uint64(8) }), seen: true, newer: 8},
-		"older: no term":            {agent: following(func(s *tabletv1.FullStatus) { s.Term = nil }), seen: true},
-		"older: no status":          {agent: &agent{}, seen: true},
-		"older: replication absent": {agent: following(func(s *tabletv1.FullStatus) { s.Replication = nil }), seen: true},
-		"older: receiver stopped":   {agent: following(func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("No") }), seen: true},
-		"older: receiver absent":    {agent: following(func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil }), seen: true},
-		"older: follows another":    {agent: following(func(s *tabletv1.FullStatus) { s.Replication.SourcePort = proto.Uint32(3307) }), seen: true},
+		"yes":                                   {agent: responding(&tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, nil), confirms: true},
+		"no":                                    {agent: responding(&tabletv1.ConfirmReignResponse{Refusal: proto.String("no")}, nil)},
+		"an error":                              {agent: responding(nil, connect.NewError(connect.CodeInternal, errors.New("its disk is full"))), bad: true},
+		"older: replicates from this server":    {agent: replicating(func(*tabletv1.FullStatus) {}), confirms: true, inferred: true},
+		"older: a newer term":                   {agent: replicating(func(s *tabletv1.FullStatus) { s.Term = proto.Uint64(8) }), inferred: true, newer: 8},
+		"older: no term":                        {agent: replicating(func(s *tabletv1.FullStatus) { s.Term = nil }), inferred: true},
+		"older: no status":                      {agent: &fakeAgent{}, inferred: true},
+		"older: replication absent":             {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication = nil }), inferred: true},
+		"older: receiver stopped":               {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("No") }), inferred: true},
+		"older: receiver absent":                {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil }), inferred: true},
+		"older: replicates from another server": {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.SourcePort = proto.Uint32(3307) }), inferred: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, handler := tabletv1connect.NewTabletServiceHandler(tt.agent)
@@ -76,12 +75,12 @@ func TestConfirm(t *testing.T) {
 				handler.ServeHTTP(w, r)
 			}))
 			defer server.Close()
-			answer, seen, err := New(Account{}).Confirm(t.Context(), tablet(port(t, server.Listener.Addr().String()), 0), "zone1-1", own, 7)
-			if (err != nil) != tt.bad || seen != tt.seen || (answer.GetConfirmedFor().AsDuration() == reign.Promise) != tt.confirms || answer.GetNewerTerm() != tt.newer {
-				t.Errorf("answer %v, seen %v, error %v", answer, seen, err)
+			answer, inferred, err := New(Account{}).RequestGrant(t.Context(), tablet(port(t, server.Listener.Addr().String()), 0), "zone1-1", own, 7)
+			if (err != nil) != tt.bad || inferred != tt.inferred || (answer.GetConfirmedFor().AsDuration() == reign.GrantTTL) != tt.confirms || answer.GetNewerTerm() != tt.newer {
+				t.Errorf("response %v, inferred %v, error %v", answer, inferred, err)
 			}
 			if err == nil && !tt.confirms && answer.GetRefusal() == "" {
-				t.Error("it does not say why it does not confirm")
+				t.Error("the refusal has no reason")
 			}
 		})
 	}

@@ -1,9 +1,6 @@
-// Package peers is how an agent sees the other tablets of its shard: whether their agents and their servers answer it, and
-// since when it has been so. It tries each of them once a second, the servers as the dba over SQL, on connections that stay
-// open, so that a server that stands still is not taken for one that merely accepts connections.
+// Package peers monitors whether the agents and servers of a shard's other tablets are reachable, and for how long they have been in that state. It probes each once a second. Servers are pinged on a persistent DBA connection, so a hung server that still accepts TCP connections is detected.
 //
-// It draws no conclusion: that a peer is silent here is one view of several. What was not tried lately is not reported at
-// all, so that it is unknown.
+// The results are one tablet's view and do not prove a failure. Stale results are omitted from the report, so they read as unknown.
 package peers
 
 import (
@@ -32,65 +29,64 @@ import (
 )
 
 const (
-	// tryEvery is the pause between two attempts to reach a peer, tryTime what one may take.
-	tryEvery, tryTime = time.Second, time.Second
-	// staleAfter is how old the last attempt may be: one pause, one attempt, and as much again on a busy machine.
+	// probeInterval is the time between probes of a peer, and probeTimeout bounds one probe.
+	probeInterval, probeTimeout = time.Second, time.Second
+	// staleAfter is the maximum age of a reported result: one interval plus one probe, doubled for a busy machine.
 	staleAfter = 4 * time.Second
-	// idleTime is how long connections to other agents are kept.
-	idleTime = time.Minute
-	// maxPeers bounds those that are tried, and so the connections that are kept open to their servers; of the others nothing
-	// is reported.
+	// idleConnTimeout is how long idle connections to other agents are kept.
+	idleConnTimeout = time.Minute
+	// maxPeers limits the probed peers, and thus the open connections to their servers. Other peers are not reported.
 	maxPeers = 32
-	// maxAnswer bounds what is read of an agent's answer, in bytes.
-	maxAnswer = 4096
+	// maxResponseBytes limits how much of a health check response is read.
+	maxResponseBytes = 4096
 )
 
-// Account is the dba's on the servers.
+// Account holds the DBA credentials for the peers' servers.
 type Account struct{ User, Password string }
 
-// Peers are the other tablets of one shard. It is safe for concurrent use.
+// Peers monitors the other tablets of one shard. It is safe for concurrent use.
 type Peers struct {
-	dba  Account
-	http *http.Client
-	set  chan struct{} // the peers are others now
+	dba     Account
+	http    *http.Client
+	changed chan struct{} // signals a new set of peers
 
 	mu sync.Mutex
 	// known is nil until the shard's tablets are known.
 	known map[string]*peer
-	// forgotten counts how often all was forgotten: an attempt that was under way then says nothing.
-	forgotten int
+	// generation counts the calls to Invalidate. A probe that spans one is discarded.
+	generation int
 }
 
-// peer is what is known of one tablet. The lock of Peers guards all but conn, which only the goroutine that tries the server uses.
+// peer is the state of one tablet. Peers.mu guards all fields except conn, which only the server probe goroutine uses.
 type peer struct {
 	record        *topov1.Tablet
 	agent, server contact
-	// term is the newest that it has confirmed; 0 for none.
+	// term is the highest term for which the peer has given a lease grant, or 0.
 	term uint64
 	conn *client.Conn
-	// stop ends the attempts; nil before they begin.
+	// stop cancels the probes. It is nil until they start.
 	stop context.CancelFunc
 }
 
-// contact is what came of the last attempt, when that ended, and since when all of them came out like it.
+// contact holds the result of the last probe, when it finished, and since when the result has been the same.
 type contact struct {
-	standing  tabletv1.Contact
+	state     tabletv1.Contact
 	at, since time.Time
 }
 
-// New knows of no peers yet.
+// New returns a monitor with no peers.
 func New(dba Account) *Peers {
 	return &Peers{
-		dba: dba, set: make(chan struct{}, 1),
+		dba: dba, changed: make(chan struct{}, 1),
 		http: &http.Client{Transport: &http.Transport{
-			DialContext: (&net.Dialer{Timeout: tryTime}).DialContext, IdleConnTimeout: idleTime, MaxIdleConnsPerHost: 2,
+			DialContext: (&net.Dialer{Timeout: probeTimeout}).DialContext, IdleConnTimeout: idleConnTimeout, MaxIdleConnsPerHost: 2,
 		}},
 	}
 }
 
-// Client is the way to another tablet's agent.
+// Client returns an RPC client for another tablet's agent.
 func (p *Peers) Client(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
-	// Copies of servers come this way, and would come no faster than one processor can compress them.
+	// Disable gzip: clones use this client and would be limited by the compression speed of one CPU.
 	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t), connect.WithAcceptCompression("gzip", nil, nil))
 }
 
@@ -102,8 +98,7 @@ func address(host string, port uint32) string {
 	return net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10))
 }
 
-// Set says which other tablets the shard has, by alias. The first maxPeers of them by name are tried. What is known of one stays
-// known while its addresses stay the same.
+// Set replaces the set of peers, keyed by alias. The first maxPeers in alias order are probed. A peer keeps its state if its addresses are unchanged.
 func (p *Peers) Set(tablets map[string]*topov1.Tablet) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,13 +120,13 @@ func (p *Peers) Set(tablets map[string]*topov1.Tablet) {
 	}
 	p.known = next
 	select {
-	case p.set <- struct{}{}:
+	case p.changed <- struct{}{}:
 	default:
 	}
 }
 
-// confirmed notes that a peer has confirmed a reign of this tablet.
-func (p *Peers) confirmed(alias string, term uint64) {
+// recordGrant records that a peer has given this tablet a lease grant for term.
+func (p *Peers) recordGrant(alias string, term uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if known := p.known[alias]; known != nil {
@@ -139,18 +134,17 @@ func (p *Peers) confirmed(alias string, term uint64) {
 	}
 }
 
-// Forget makes all that was seen of the peers unknown until they have been tried again: after a standstill of this machine, of which the times
-// of attempts may tell nothing, it is old.
-func (p *Peers) Forget() {
+// Invalidate discards all probe results. Call it after a host pause, when the results are stale although their timestamps may look recent.
+func (p *Peers) Invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.forgotten++
+	p.generation++
 	for _, known := range p.known {
 		known.agent, known.server = contact{}, contact{}
 	}
 }
 
-// Run tries the peers until ctx ends.
+// Run probes the peers until ctx is done.
 func (p *Peers) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -161,41 +155,41 @@ func (p *Peers) Run(ctx context.Context) {
 				sub, stop := context.WithCancel(ctx)
 				known.stop = stop
 				wg.Go(func() {
-					p.watch(sub, &known.agent, func(ctx context.Context) error { return p.tryAgent(ctx, known.record) })
+					p.probeLoop(sub, &known.agent, func(ctx context.Context) error { return p.probeAgent(ctx, known.record) })
 				})
 				wg.Go(func() {
-					p.watch(sub, &known.server, func(ctx context.Context) error { return p.tryServer(ctx, known) })
+					p.probeLoop(sub, &known.server, func(ctx context.Context) error { return p.probeServer(ctx, known) })
 					known.disconnect()
 				})
 			}
 		}
 		p.mu.Unlock()
 		select {
-		case <-p.set:
+		case <-p.changed:
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// watch tries something again and again until ctx ends.
-func (p *Peers) watch(ctx context.Context, c *contact, try func(context.Context) error) {
-	ticker := time.NewTicker(tryEvery)
+// probeLoop runs probe periodically and records the results in c, until ctx is done.
+func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Context) error) {
+	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		p.mu.Lock()
-		forgotten := p.forgotten
+		generation := p.generation
 		p.mu.Unlock()
 		begin := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, tryTime)
-		err := try(attempt)
+		attempt, cancel := context.WithTimeout(ctx, probeTimeout)
+		err := probe(attempt)
 		cancel()
 		now := time.Now()
-		// An attempt that took much longer than it may was stopped together with this agent: it says nothing of the peer.
-		if ctx.Err() == nil && now.Sub(begin) < 2*tryTime && !errors.Is(err, errNoAddress) {
+		// Discard a probe that far exceeded its timeout: this agent was paused, so the result does not reflect the peer.
+		if ctx.Err() == nil && now.Sub(begin) < 2*probeTimeout && !errors.Is(err, errNoAddress) {
 			p.mu.Lock()
-			if p.forgotten == forgotten {
-				c.note(standing(err), now)
+			if p.generation == generation {
+				c.record(reachability(err), now)
 			}
 			p.mu.Unlock()
 		}
@@ -206,18 +200,18 @@ func (p *Peers) watch(ctx context.Context, c *contact, try func(context.Context)
 	}
 }
 
-func (c *contact) note(s tabletv1.Contact, now time.Time) {
-	if c.standing != s || now.Sub(c.at) > staleAfter {
+func (c *contact) record(s tabletv1.Contact, now time.Time) {
+	if c.state != s || now.Sub(c.at) > staleAfter {
 		c.since = now
 	}
-	c.standing, c.at = s, now
+	c.state, c.at = s, now
 }
 
-// standing is what an attempt says that ended with err.
-func standing(err error) tabletv1.Contact {
-	var answer *wire.MySQLError
+// reachability classifies the result of a probe.
+func reachability(err error) tabletv1.Contact {
+	var serverErr *wire.MySQLError
 	switch {
-	case err == nil || errors.As(err, &answer):
+	case err == nil || errors.As(err, &serverErr):
 		return tabletv1.Contact_CONTACT_ANSWERS
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return tabletv1.Contact_CONTACT_REFUSED
@@ -225,31 +219,30 @@ func standing(err error) tabletv1.Contact {
 	return tabletv1.Contact_CONTACT_SILENT
 }
 
-// errNoAddress says that a tablet has not said where it is.
-var errNoAddress = errors.New("the topology has no address for it")
+// errNoAddress means that the tablet record has no port to probe.
+var errNoAddress = errors.New("the tablet record has no address")
 
-// tryAgent asks an agent how it is. Whatever it says, it answers.
-func (p *Peers) tryAgent(ctx context.Context, t *topov1.Tablet) error {
+// probeAgent requests an agent's /healthz. Any HTTP response counts as reachable.
+func (p *Peers) probeAgent(ctx context.Context, t *topov1.Tablet) error {
 	if t.GetAgentPort() == 0 {
 		return errNoAddress
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+agentAddr(t)+"/healthz", nil)
 	if err != nil {
-		return fmt.Errorf("ask the agent of %s: %w", t.GetAlias(), err)
+		return fmt.Errorf("probe the agent of %s: %w", t.GetAlias(), err)
 	}
-	answer, err := p.http.Do(req)
+	resp, err := p.http.Do(req)
 	if err != nil {
-		return fmt.Errorf("ask the agent of %s: %w", t.GetAlias(), err)
+		return fmt.Errorf("probe the agent of %s: %w", t.GetAlias(), err)
 	}
-	defer answer.Body.Close()
-	// Reading to the end keeps the connection for the next time; the answer is there already.
-	_, _ = io.Copy(io.Discard, io.LimitReader(answer.Body, maxAnswer))
+	defer resp.Body.Close()
+	// Drain the body so that the connection can be reused.
+	_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponseBytes))
 	return nil
 }
 
-// tryServer pings a server. A connection that broke is made anew at once: only that tells a server that was restarted from one that
-// is gone.
-func (p *Peers) tryServer(ctx context.Context, known *peer) error {
+// probeServer pings a server. It reconnects immediately if the connection broke, to distinguish a restarted server from a dead one.
+func (p *Peers) probeServer(ctx context.Context, known *peer) error {
 	if known.record.GetMysqlPort() == 0 {
 		return errNoAddress
 	}
@@ -257,9 +250,9 @@ func (p *Peers) tryServer(ctx context.Context, known *peer) error {
 		return nil
 	}
 	known.disconnect()
-	conn, err := client.Dial(ctx, client.Config{Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Password, ConnectTimeout: tryTime})
+	conn, err := client.Dial(ctx, client.Config{Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Password, ConnectTimeout: probeTimeout})
 	if err != nil {
-		return fmt.Errorf("try the server of %s: %w", known.record.GetAlias(), err)
+		return fmt.Errorf("probe the server of %s: %w", known.record.GetAlias(), err)
 	}
 	known.conn = conn
 	return nil
@@ -267,12 +260,12 @@ func (p *Peers) tryServer(ctx context.Context, known *peer) error {
 
 func (k *peer) disconnect() {
 	if k.conn != nil {
-		_ = k.conn.Close() // whoever is at the other end may be gone
+		_ = k.conn.Close() // the peer may be down
 		k.conn = nil
 	}
 }
 
-// Report is how the peers are seen now. What was not tried lately is absent; the reason why all is absent goes to unknowns.
+// Report returns the peers' reachability, omitting stale results. If the peers are not known yet, it returns nil and adds the reason to unknowns.
 func (p *Peers) Report(unknowns map[string]string) *tabletv1.Peers {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -298,5 +291,5 @@ func (c contact) report(now time.Time) (*tabletv1.Contact, *durationpb.Duration)
 	if c.at.IsZero() || now.Sub(c.at) > staleAfter {
 		return nil, nil
 	}
-	return c.standing.Enum(), durationpb.New(now.Sub(c.since))
+	return c.state.Enum(), durationpb.New(now.Sub(c.since))
 }

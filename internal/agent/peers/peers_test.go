@@ -25,7 +25,7 @@ const (
 	silent  = tabletv1.Contact_CONTACT_SILENT
 )
 
-func TestStanding(t *testing.T) {
+func TestReachability(t *testing.T) {
 	tests := []struct {
 		name string
 		err  error
@@ -33,13 +33,13 @@ func TestStanding(t *testing.T) {
 	}{
 		{"success", nil, answers},
 		{"an error of the server itself", fmt.Errorf("log in: %w", &wire.MySQLError{Errno: 1040}), answers},
-		{"nobody listens", fmt.Errorf("dial: %w", syscall.ECONNREFUSED), refused},
-		{"time is up", fmt.Errorf("dial: %w", context.DeadlineExceeded), silent},
-		{"no way to the host", fmt.Errorf("dial: %w", syscall.EHOSTUNREACH), silent},
+		{"connection refused", fmt.Errorf("dial: %w", syscall.ECONNREFUSED), refused},
+		{"timeout", fmt.Errorf("dial: %w", context.DeadlineExceeded), silent},
+		{"no route to host", fmt.Errorf("dial: %w", syscall.EHOSTUNREACH), silent},
 		{"the connection broke", fmt.Errorf("read: %w", syscall.ECONNRESET), silent},
 	}
 	for _, tt := range tests {
-		if got := standing(tt.err); got != tt.want {
+		if got := reachability(tt.err); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}
@@ -51,26 +51,26 @@ func TestContact(t *testing.T) {
 	if s, d := c.report(at(0)); s != nil || d != nil {
 		t.Errorf("before the first attempt: %v since %v", s, d)
 	}
-	c.note(answers, at(0))
-	c.note(answers, at(2))
-	c.note(answers, at(4))
+	c.record(answers, at(0))
+	c.record(answers, at(2))
+	c.record(answers, at(4))
 	if s, d := c.report(at(5)); s == nil || *s != answers || d.AsDuration() != 5*time.Second {
 		t.Errorf("answers for five seconds: %v since %v", s, d)
 	}
-	c.note(silent, at(6))
+	c.record(silent, at(6))
 	if s, d := c.report(at(7)); s == nil || *s != silent || d.AsDuration() != time.Second {
 		t.Errorf("silent for a second: %v since %v", s, d)
 	}
 	if s, d := c.report(at(6).Add(staleAfter + 1)); s != nil || d != nil {
 		t.Errorf("an attempt that is old: %v since %v", s, d)
 	}
-	c.note(silent, at(60))
+	c.record(silent, at(60))
 	if _, d := c.report(at(60)); d.AsDuration() != 0 {
-		t.Errorf("it is said to have been so for %v, through a time in which nobody tried", d.AsDuration())
+		t.Errorf("reported duration %v spans a period without probes", d.AsDuration())
 	}
 }
 
-// listen answers connections with what a function does to them, and returns the port.
+// listen passes each accepted connection to handle and returns the listening port.
 func listen(t *testing.T, handle func(net.Conn)) uint32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -104,8 +104,8 @@ func port(t *testing.T, addr string) uint32 {
 	return uint32(n)
 }
 
-// closed is a port at which nobody listens.
-func closed(t *testing.T) uint32 {
+// closedPort returns a port with no listener.
+func closedPort(t *testing.T) uint32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -119,7 +119,7 @@ func tablet(agent, server uint32) *topov1.Tablet {
 	return &topov1.Tablet{Host: proto.String("127.0.0.1"), AgentPort: &agent, MysqlPort: &server}
 }
 
-// await waits until the report is as wanted.
+// await waits until the report satisfies ok.
 func await(t *testing.T, p *Peers, what string, ok func(map[string]*tabletv1.Peer) bool) {
 	t.Helper()
 	ticker := time.NewTicker(20 * time.Millisecond)
@@ -141,8 +141,7 @@ func await(t *testing.T, p *Peers, what string, ok func(map[string]*tabletv1.Pee
 	}
 }
 
-// TestPeers goes through all standings on sockets: an agent that is not well answers all the same, and so does a server that turns
-// logins away; one that accepts connections and says nothing is silent.
+// TestPeers checks each reachability state on real sockets. An unhealthy agent and a server that rejects logins are both reachable. A listener that never responds is silent.
 func TestPeers(t *testing.T) {
 	agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "not ready", http.StatusServiceUnavailable)
@@ -152,7 +151,7 @@ func TestPeers(t *testing.T) {
 		_, _ = c.Write(append([]byte{20, 0, 0, 0, 0xff, 0x10, 0x04}, "Too many sessions"...)) // 1040
 		c.Close()
 	})
-	deaf := listen(t, func(net.Conn) {})
+	unresponsive := listen(t, func(net.Conn) {})
 	p := New(Account{User: "dba"})
 	unknowns := map[string]string{}
 	if got := p.Report(unknowns); got != nil || unknowns["peers"] == "" {
@@ -162,24 +161,24 @@ func TestPeers(t *testing.T) {
 	done := make(chan struct{})
 	go func() { p.Run(ctx); close(done) }()
 	defer func() { cancel(); <-done }()
-	up, gone := tablet(port(t, agent.Listener.Addr().String()), full), tablet(closed(t), closed(t))
-	p.Set(map[string]*topov1.Tablet{"a-1": up, "a-2": gone, "a-3": tablet(deaf, deaf), "a-4": tablet(0, 0)})
-	await(t, p, "all standings", func(seen map[string]*tabletv1.Peer) bool {
+	up, gone := tablet(port(t, agent.Listener.Addr().String()), full), tablet(closedPort(t), closedPort(t))
+	p.Set(map[string]*topov1.Tablet{"a-1": up, "a-2": gone, "a-3": tablet(unresponsive, unresponsive), "a-4": tablet(0, 0)})
+	await(t, p, "all reachability states", func(seen map[string]*tabletv1.Peer) bool {
 		return seen["a-1"].GetAgent() == answers && seen["a-1"].GetServer() == answers && seen["a-2"].GetAgent() == refused &&
 			seen["a-2"].GetServer() == refused && seen["a-3"].GetAgent() == silent && seen["a-3"].GetServer() == silent
 	})
 	await(t, p, "since", func(seen map[string]*tabletv1.Peer) bool {
 		return seen["a-1"].GetServerSince().AsDuration() > time.Second
 	})
-	p.confirmed("a-1", 7)
-	p.confirmed("a-1", 6)
-	p.confirmed("a-9", 8) // not one of the shard
+	p.recordGrant("a-1", 7)
+	p.recordGrant("a-1", 6)
+	p.recordGrant("a-9", 8) // not in the shard
 	await(t, p, "terms", func(seen map[string]*tabletv1.Peer) bool {
 		return len(seen) == 4 && seen["a-1"].GetTerm() == 7 && seen["a-2"].Term == nil && seen["a-4"].Agent == nil && seen["a-4"].Server == nil
 	})
-	// One that moves is looked for at its new place, one that leaves is forgotten, and the others stay known.
+	// A moved peer is probed at its new address, a removed peer is dropped, and the others keep their state.
 	p.Set(map[string]*topov1.Tablet{"a-1": up, "a-2": up})
-	await(t, p, "another place", func(seen map[string]*tabletv1.Peer) bool {
+	await(t, p, "new address", func(seen map[string]*tabletv1.Peer) bool {
 		return len(seen) == 2 && seen["a-1"].GetTerm() == 7 && seen["a-2"].GetAgent() == answers && seen["a-2"].GetServer() == answers
 	})
 }
@@ -195,18 +194,18 @@ func TestPeersAreLimited(t *testing.T) {
 	}
 }
 
-// TestOwnPauseIsNobodysSilence: an attempt during which this agent was stopped says nothing, the next one does.
-func TestOwnPauseIsNobodysSilence(t *testing.T) {
+// TestProbeDuringLocalPauseIsDiscarded verifies that a probe during which this agent was paused is ignored, and that the next one is recorded.
+func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Account{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var c contact
 		attempts := 0
-		p.watch(ctx, &c, func(attempt context.Context) error {
+		p.probeLoop(ctx, &c, func(attempt context.Context) error {
 			attempts++
 			if attempts > 1 && !c.at.IsZero() {
-				cancel() // what is to be seen is seen
+				cancel() // a result has been recorded
 				return nil
 			}
 			if attempts == 1 {
@@ -216,14 +215,14 @@ func TestOwnPauseIsNobodysSilence(t *testing.T) {
 			}
 			return context.DeadlineExceeded
 		})
-		if attempts != 3 || c.standing != silent {
-			t.Errorf("after %d attempts %v is known, want silent by the second", attempts, c.standing)
+		if attempts != 3 || c.state != silent {
+			t.Errorf("after %d attempts %v is known, want silent by the second", attempts, c.state)
 		}
 	})
 }
 
-// TestForget: what was seen before a standstill is not reported, and an attempt that was under way in it says nothing.
-func TestForget(t *testing.T) {
+// TestInvalidate verifies that results from before a host pause are dropped, including that of a probe in flight.
+func TestInvalidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Account{})
 		p.Set(map[string]*topov1.Tablet{"a-1": tablet(1, 1)})
@@ -231,21 +230,21 @@ func TestForget(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		attempts := 0
-		p.watch(ctx, c, func(context.Context) error {
+		p.probeLoop(ctx, c, func(context.Context) error {
 			seen := p.Report(map[string]string{}).GetList()[0].Agent
 			switch attempts++; attempts {
 			case 2:
 				if seen == nil || *seen != answers {
-					t.Errorf("before the standstill: %v", seen)
+					t.Errorf("before the pause: %v", seen)
 				}
-				p.Forget()
+				p.Invalidate()
 				if seen = p.Report(map[string]string{}).GetList()[0].Agent; seen != nil {
 					t.Errorf("just resumed: %v", seen)
 				}
 				return context.DeadlineExceeded
 			case 3:
 				if seen != nil {
-					t.Errorf("after an attempt in the middle of it: %v", seen)
+					t.Errorf("after a probe that spanned the pause: %v", seen)
 				}
 			case 4:
 				if seen == nil || *seen != answers {

@@ -10,108 +10,106 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 )
 
-// work is what is done beside operations on the server, since it may take as long as a disk pleases.
-type work struct {
-	// joined says that the server replicates on its copy.
+// task is disk-bound work that runs in the background, so that a slow disk does not block operations on the server.
+type task struct {
+	// joined is true if the server is replicating on its clone.
 	joined bool
-	// kept are copies of binary logs to compare: only those whose server was started since.
-	kept []string
-	// reign is the term in which the server itself reigns; 0 if it follows.
-	reign uint64
+	// preserved lists the directories of binlog copies to compare. The server has been started since each was created.
+	preserved []string
+	// primaryTerm is the term in which this server is primary, or 0 for a replica.
+	primaryTerm uint64
 }
 
-// restShare is for how many times as long as it took a failed attempt is not repeated: it costs the disk a quarter of its time at most.
-const restShare = 3
+// retryDelayFactor multiplies the duration of a failed task to get its retry delay. Retries thus use at most a quarter of the disk's time.
+const retryDelayFactor = 3
 
-// Run does what Followed and Reigns find to be done, until ctx ends.
+// Run executes the tasks submitted by OnReplica and OnPrimary until ctx is done.
 func (r *Rejoin) Run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case w := <-r.due:
+		case w := <-r.tasks:
 			begin := time.Now()
-			err := r.do(ctx, w)
-			before := r.done(err, time.Since(begin))
+			err := r.runTask(ctx, w)
+			prevErr := r.recordResult(err, time.Since(begin))
 			switch {
 			case ctx.Err() != nil:
-			case err == nil && before != nil:
-				r.cfg.Tablet.Look() // there is no error to tell any more
-			case err != nil && w.reign > 0 && (before == nil || before.Error() != err.Error()):
-				r.cfg.Log.Warn("cut_off_not_saved", "term", w.reign, "error", err, "next", "it is tried again")
+			case err == nil && prevErr != nil:
+				r.cfg.Tablet.TriggerReconcile() // clear the error from the status
+			case err != nil && w.primaryTerm > 0 && (prevErr == nil || prevErr.Error() != err.Error()):
+				r.cfg.Log.Warn("cut_off_not_saved", "term", w.primaryTerm, "error", err, "next", "the agent will retry")
 			}
 		}
 	}
 }
 
-// done notes how an attempt has ended, and returns how the one before had.
-func (r *Rejoin) done(err error, took time.Duration) (before error) {
+// recordResult stores the result of a task and returns the previous result.
+func (r *Rejoin) recordResult(err error, took time.Duration) (prevErr error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	before = r.failed
-	r.failed, r.again = err, time.Now().Add(restShare*took)
-	return before
+	prevErr = r.lastErr
+	r.lastErr, r.retryAt = err, time.Now().Add(retryDelayFactor*took)
+	return prevErr
 }
 
-// ask gives work to Run if it has none, and returns why the last one has failed.
-func (r *Rejoin) ask(w work) error {
+// submit hands a task to Run if Run is idle and not backing off. It returns the error of the previous task.
+func (r *Rejoin) submit(w task) error {
 	r.mu.Lock()
-	failed, rests := r.failed, r.failed != nil && time.Now().Before(r.again)
+	lastErr, backingOff := r.lastErr, r.lastErr != nil && time.Now().Before(r.retryAt)
 	r.mu.Unlock()
-	if !rests {
+	if !backingOff {
 		select {
-		case r.due <- w:
-		default: // it is asked again at the next look
+		case r.tasks <- w:
+		default: // the next reconcile pass resubmits it
 		}
 	}
-	return failed
+	return lastErr
 }
 
-// look finds out which copies there are to compare.
-func (r *Rejoin) look() error {
-	kept, err := r.store.Pending()
+// loadPending lists the binlog copies that await comparison.
+func (r *Rejoin) loadPending() error {
+	preserved, err := r.store.Pending()
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.kept = kept
+	r.preserved = preserved
 	return nil
 }
 
 func (r *Rejoin) pending() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Clone(r.kept)
+	return slices.Clone(r.preserved)
 }
 
-// Followed is called once the server has been told to follow its primary: it lets what was cut off be saved, and old data be removed when the
-// server replicates on its copy. It waits for neither; its error may be that of an earlier attempt.
-func (r *Rejoin) Followed(ctx context.Context, rp *repl.Repl) error {
+// OnReplica is called after the server has been pointed at its primary. It schedules saving truncated transactions, and removing the old data once a clone is replicating. It does not wait for either, so its error may be from an earlier attempt.
+func (r *Rejoin) OnReplica(ctx context.Context, rp *repl.Repl) error {
 	if r.clones == nil {
 		return nil
 	}
-	w := work{kept: r.pending()}
+	w := task{preserved: r.pending()}
 	if r.clones.Joining() {
 		var err error
-		if w.joined, err = rp.Replicates(ctx); err != nil || !w.joined {
+		if w.joined, err = rp.IsReplicating(ctx); err != nil || !w.joined {
 			return err
 		}
 	}
-	if !w.joined && len(w.kept) == 0 {
+	if !w.joined && len(w.preserved) == 0 {
 		return nil
 	}
-	return r.ask(w)
+	return r.submit(w)
 }
 
-// BeforeReign is called before a promotion, which would give the numbers of transactions that the server has cut off to others: while there are
-// some to compare, it notes what the server has without them.
-func (r *Rejoin) BeforeReign(ctx context.Context, rp *repl.Repl, term uint64) error {
-	kept := r.pending()
-	if len(kept) == 0 {
+// BeforePromote records the server's GTID state if binlog copies await comparison. It must be called before a promotion, after which the server reuses the GTIDs of truncated transactions.
+func (r *Rejoin) BeforePromote(ctx context.Context, rp *repl.Repl, term uint64) error {
+	preserved := r.pending()
+	if len(preserved) == 0 {
 		return nil
 	}
-	if err := rp.Quiesce(ctx); err != nil { // what it has received may be among them
+	if err := rp.Quiesce(ctx); err != nil { // the relay log may contain the truncated transactions
 		return err
 	}
 	st, err := repl.ReadState(ctx, r.cfg.DB, rp.Flavor())
@@ -122,71 +120,71 @@ func (r *Rejoin) BeforeReign(ctx context.Context, rp *repl.Repl, term uint64) er
 	if err != nil {
 		return err
 	}
-	for _, dir := range kept {
-		if err := r.store.Reigns(dir, term, own); err != nil {
+	for _, dir := range preserved {
+		if err := r.store.RecordPromotion(dir, term, own); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Reigns is called while the server reigns: it lets be saved what it has cut off before.
-func (r *Rejoin) Reigns(term uint64) {
-	if kept := r.pending(); len(kept) > 0 {
-		_ = r.ask(work{kept: kept, reign: term}) // Run logs it
+// OnPrimary is called while the server is primary. It schedules saving the transactions that were truncated before the promotion.
+func (r *Rejoin) OnPrimary(term uint64) {
+	if preserved := r.pending(); len(preserved) > 0 {
+		_ = r.submit(task{preserved: preserved, primaryTerm: term}) // Run logs it
 	}
 }
 
-func (r *Rejoin) do(ctx context.Context, w work) error {
+func (r *Rejoin) runTask(ctx context.Context, w task) error {
 	if w.joined {
 		if err := r.clones.Joined(); err != nil {
 			return err
 		}
 	}
-	if len(w.kept) == 0 {
+	if len(w.preserved) == 0 {
 		return nil
 	}
 	var p Primary
 	var history extra.Primary
 	var err error
-	if w.reign > 0 {
-		// Where nothing was noted, by an agent of an earlier release, nobody knows what came back: all that was cut off is saved.
-		for _, dir := range w.kept {
-			if err := r.store.Reigns(dir, w.reign, extra.Primary{}); err != nil {
+	if w.primaryTerm > 0 {
+		// An agent of an earlier release records no state at promotion. It is then unknown which transactions were received again, so all truncated ones are saved.
+		for _, dir := range w.preserved {
+			if err := r.store.RecordPromotion(dir, w.primaryTerm, extra.Primary{}); err != nil {
 				return err
 			}
 		}
 	} else {
-		if p, err = r.cfg.Tablet.Follows(); err != nil {
+		if p, err = r.cfg.Tablet.ReplicationSource(); err != nil {
 			return err
 		}
-		if history, err = r.history(ctx, p); err != nil {
-			return fmt.Errorf("find out whether the server has cut off what the primary lacks: %w", err)
+		if history, err = r.primaryHistory(ctx, p); err != nil {
+			return fmt.Errorf("check for truncated transactions that the primary lacks: %w", err)
 		}
 	}
 	logs, err := r.decoder()
 	if err != nil {
 		return err
 	}
-	r.saving.Lock()
-	defer r.saving.Unlock()
-	return r.settle(ctx, w.kept, p, logs, history)
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	return r.saveTruncated(ctx, w.preserved, p, logs, history)
 }
 
-// settle saves what was cut off the logs. The caller holds saving.
-func (r *Rejoin) settle(ctx context.Context, kept []string, p Primary, logs extra.Logs, history extra.Primary) error {
-	for _, dir := range kept {
-		f, err := r.store.Settle(ctx, logs, dir, history, extra.Why{
-			Term: p.Term, Reason: "the server cut them off when it came back from a crash as a replica: its primary has never had them",
+// saveTruncated saves the transactions that crash recovery truncated from the binlogs. The caller must hold saveMu.
+func (r *Rejoin) saveTruncated(ctx context.Context, preserved []string, p Primary, logs extra.Binlogs, history extra.Primary) error {
+	for _, dir := range preserved {
+		f, err := r.store.SaveTruncated(ctx, logs, dir, history, extra.Cause{
+			Term: p.Term, Reason: "truncated from the binlog during crash recovery as a replica; the primary never received them",
 		})
 		if f != nil {
-			r.told(f)
+			r.logSaved(f)
 		}
 		if err != nil {
 			return err
 		}
 		r.mu.Lock()
-		r.kept = slices.DeleteFunc(r.kept, func(k string) bool { return k == dir })
+		r.preserved = slices.DeleteFunc(r.preserved, func(k string) bool { return k == dir })
 		r.mu.Unlock()
 	}
 	return nil

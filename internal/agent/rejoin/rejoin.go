@@ -1,11 +1,6 @@
-// Package rejoin is the agent's part in bringing back a server whose history is not its primary's: it finds and saves what only this server
-// has, replaces the server's data by a copy of another tablet's, and sends such copies. It joins packages extra and clone with
-// the agent, which calls it at each start of the server and at each look at its duty.
+// Package rejoin is the agent's side of recovering a server whose history has diverged from its primary's. It saves the server's errant transactions, replaces its data with a clone of another tablet, and acts as a clone donor. It connects packages errant and clone to the agent, which calls it at each server start and in each reconcile pass.
 //
-// It begins nothing by itself but two things: what a MariaDB server cuts off when it recovers from a crash is saved, and a copy that has
-// begun to take the place of the server's data is finished. It refuses to replace data that hold transactions which are
-// neither at the primary nor in a file, which it finds out when the server has ended and can take no more; and it never touches the
-// data of a primary.
+// Only two actions are automatic: saving the transactions that MariaDB truncates during crash recovery, and finishing a clone install. Data is not replaced while it holds errant transactions that are not saved to a file. The final check runs after the server has stopped. A primary's data is never replaced.
 package rejoin
 
 import (
@@ -34,67 +29,66 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// askTime bounds the questions to the primary's server.
-const askTime = 5 * time.Second
+// queryTimeout bounds the queries to the primary's server.
+const queryTimeout = 5 * time.Second
 
-// Primary is whom a tablet has to follow.
+// Primary identifies the primary that a tablet must replicate from.
 type Primary struct {
 	Alias, Host string
 	Port        uint32
 	Term        uint64
 }
 
-// Tablet is what is needed of the agent.
+// Tablet is the part of the agent that Rejoin uses.
 type Tablet interface {
-	// Admit refuses the calls of a reign that is over, or that there is not.
-	Admit(ctx context.Context, term uint64) error
-	// Follows says whom the tablet has to follow; an error if it is the primary, or nobody knows.
-	Follows() (Primary, error)
-	// Peer is the record of another tablet of the shard, PeerClient the way to its agent.
+	// CheckTerm rejects a request whose term is stale or does not exist.
+	CheckTerm(ctx context.Context, term uint64) error
+	// ReplicationSource returns the primary that the tablet must replicate from. It fails if the tablet is the primary or the primary is unknown.
+	ReplicationSource() (Primary, error)
+	// Peer returns the record of another tablet in the shard. PeerClient returns an RPC client for its agent.
 	Peer(alias string) (*topov1.Tablet, error)
 	PeerClient(t *topov1.Tablet) tabletv1connect.TabletServiceClient
-	// Look asks for a look at server and duty now.
-	Look()
+	// TriggerReconcile requests an immediate reconcile pass.
+	TriggerReconcile()
 }
 
-// Config is what Rejoin works with.
+// Config configures a Rejoin.
 type Config struct {
 	// Dir is the tablet's directory, Alias its name.
 	Dir, Alias string
-	// Server is nil for one that somebody else starts and stops; then everything is refused.
+	// Server is nil for an adopted server, for which clone and save requests are rejected.
 	Server *mysqld.Server
 	DB     *dba.DB
 	DBA    credentials.Login
 	Tablet Tablet
-	// BeforeSwap is that of clone.Config.
+	// BeforeSwap is passed to clone.Config.
 	BeforeSwap func() error
 	Log        *slog.Logger
 }
 
-// Rejoin serves the calls about saved transactions and copies. Those that the agent makes itself, between operations on the server,
-// are Keep, Arrange, StartFailed, Started, Followed, BeforeReign and Reigns.
+// Rejoin serves the RPCs for errant transactions and clones. The agent calls PreserveBinlogs, AdvanceClone, StartFailed, Started, OnReplica, BeforePromote and OnPrimary directly, serialized with other operations on the server.
 type Rejoin struct {
-	cfg    Config
-	store  *extra.Store
-	clones *clone.Cloner
-	donor  *clone.Donor
-	logs   extra.Logs
-	// saving admits one at a time to write files.
-	saving sync.Mutex
-	// due takes what Run has to do. Nobody waits for it, as the disk may take any time.
-	due chan work
+	cfg     Config
+	store   *extra.Store
+	clones  *clone.Cloner
+	donor   *clone.Donor
+	binlogs extra.Binlogs
+	// saveMu serializes writes of errant transaction files.
+	saveMu sync.Mutex
+	// tasks passes work to Run. Senders do not wait, because the disk may be stalled.
+	tasks chan task
 
 	mu sync.Mutex
-	// kept are the directories of copies of binary logs that were not compared yet.
-	kept []string
-	// failed is why the last work of Run has failed, and again when it may be repeated.
-	failed error
-	again  time.Time
+	// preserved lists the directories of binlog copies that await comparison.
+	preserved []string
+	// lastErr is the error of the last task, and retryAt is when that task may be retried.
+	lastErr error
+	retryAt time.Time
 }
 
-// New reads what an earlier agent left.
+// New creates a Rejoin and loads the state left by a previous agent.
 func New(cfg Config) (*Rejoin, error) {
-	r := &Rejoin{cfg: cfg, store: extra.Open(cfg.Dir), due: make(chan work)}
+	r := &Rejoin{cfg: cfg, store: extra.Open(cfg.Dir), tasks: make(chan task)}
 	if cfg.Server == nil {
 		return r, nil
 	}
@@ -106,21 +100,21 @@ func New(cfg Config) (*Rejoin, error) {
 		return nil, err
 	}
 	r.donor = clone.NewDonor(cfg.Server, cfg.DBA.User, cfg.DBA.Password, cfg.Dir)
-	r.logs.Dir = cfg.Server.DataDir()
-	if err := r.look(); err != nil { // the server can do its work all the same
-		cfg.Log.Error("kept_logs_unknown", "error", err, "effect", "what the server has cut off is not saved before it is started again, or the agent is")
+	r.binlogs.Dir = cfg.Server.DataDir()
+	if err := r.loadPending(); err != nil { // not fatal: the server can still run
+		cfg.Log.Error("kept_logs_unknown", "error", err, "effect", "truncated transactions will not be saved until the server or the agent restarts")
 	}
 	return r, nil
 }
 
-// Close ends a copy that is coming in.
+// Close cancels an incoming clone.
 func (r *Rejoin) Close() {
 	if r.clones != nil {
 		r.clones.Close()
 	}
 }
 
-// Report adds to a status what there is of copies and saved transactions. It waits for no disk.
+// Report adds the clone and errant transaction fields to a status. It does no disk I/O.
 func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 	saved, err := r.store.Summary()
 	if err != nil {
@@ -130,7 +124,7 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 		if saved.Files > 0 {
 			s.Extra.Newest = &saved.Newest
 		} else {
-			s.Unknowns["extra.newest"] = "no transactions were ever saved here"
+			s.Unknowns["extra.newest"] = "no errant transactions have been saved on this tablet"
 		}
 	}
 	if r.clones == nil {
@@ -138,82 +132,79 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 		return
 	}
 	if s.Clone = r.clones.Status(); s.Clone == nil {
-		s.Unknowns["clone"] = "nothing was ever copied to this tablet"
+		s.Unknowns["clone"] = "this tablet has never received a clone"
 		return
 	}
 	if s.Clone.Bytes == nil {
-		s.Unknowns["clone.bytes"] = "it has not been measured since the agent's start"
+		s.Unknowns["clone.bytes"] = "the clone has not been measured since the agent started"
 	}
 	if s.Clone.Error == nil {
-		s.Unknowns["clone.error"] = "it has not failed"
+		s.Unknowns["clone.error"] = "the clone has not failed"
 	}
 }
 
-// Keep is called before the server is started as a replica: what MariaDB may cut off its binary log is copied first.
-func (r *Rejoin) Keep() error {
+// PreserveBinlogs copies the binlogs that MariaDB may truncate during crash recovery. Call it before starting the server as a replica.
+func (r *Rejoin) PreserveBinlogs() error {
 	if r.clones == nil || !r.cfg.Server.Binary().Flavor.Has(flavor.TruncateOnStart) {
 		return nil
 	}
-	if err := r.store.Keep(r.logs); err != nil {
+	if err := r.store.PreserveBinlogs(r.binlogs); err != nil {
 		return err
 	}
-	return r.look()
+	return r.loadPending()
 }
 
-// Arrange finishes what has begun to replace the server's data, with the server down, before it is started. changed says
-// that the server has other data now. A tablet that has become the primary meanwhile keeps its own.
-func (r *Rejoin) Arrange(ctx context.Context, reigns bool) (changed bool, err error) {
+// AdvanceClone continues a pending clone install, which stops the server. Call it before starting the server. changed reports whether the data was replaced. A tablet that has since become primary keeps its data.
+func (r *Rejoin) AdvanceClone(ctx context.Context, isPrimary bool) (changed bool, err error) {
 	if r.clones == nil || !r.clones.Pending() {
 		return false, nil
 	}
-	if reigns {
+	if isPrimary {
 		return false, r.clones.Withdraw()
 	}
 	if r.clones.Replacing() {
-		// Whether the data may go is asked of the primary: before it can be, the server need not go down.
-		p, err := r.cfg.Tablet.Follows()
+		// The errant transaction check needs the primary, so do not stop the server until the primary is reachable.
+		p, err := r.cfg.Tablet.ReplicationSource()
 		if err != nil {
 			return false, err
 		}
-		if _, err := r.history(ctx, p); err != nil {
+		if _, err := r.primaryHistory(ctx, p); err != nil {
 			return false, err
 		}
 	}
 	return r.clones.Advance(ctx)
 }
 
-// release lets the data of the server, which has ended, go: whatever their binary logs have and the primary lacks is in a file then.
+// release implements clone.Config.Release. It returns nil once all errant transactions in the stopped server's binlogs are saved.
 func (r *Rejoin) release(ctx context.Context) error {
-	p, err := r.cfg.Tablet.Follows()
+	p, err := r.cfg.Tablet.ReplicationSource()
 	if err != nil {
 		return err
 	}
-	history, err := r.history(ctx, p)
+	history, err := r.primaryHistory(ctx, p)
 	if err != nil {
 		return err
 	}
-	r.saving.Lock()
-	defer r.saving.Unlock()
-	return judged(ctx, r.saveStopped(ctx, p, history))
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	return releaseError(ctx, r.saveStopped(ctx, p, history))
 }
 
-// judged is what the last look at a server's data comes to: what could not be saved stays. An agent that is ended in the middle of it has
-// judged nothing, and the next one looks again; one that ran out of time has, as it would again.
-func judged(ctx context.Context, err error) error {
+// releaseError converts a failure of the final errant transaction check into clone.ErrMustKeepData, which aborts the clone. Cancellation is not converted, so that the next agent repeats the check. A timeout is, because a retry would time out again.
+func releaseError(ctx context.Context, err error) error {
 	if err == nil || errors.Is(ctx.Err(), context.Canceled) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", clone.ErrKept, err)
+	return fmt.Errorf("%w: %w", clone.ErrMustKeepData, err)
 }
 
-// saveStopped saves what the logs of a server that has ended have and the primary lacks, and what was cut off them before and not been
-// looked at yet.
+// saveStopped saves the errant transactions in a stopped server's binlogs, and any truncated transactions that still await comparison.
 func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history extra.Primary) error {
 	logs, err := r.decoder()
 	if err != nil {
 		return err
 	}
-	if err := r.settle(ctx, r.pending(), p, logs, history); err != nil {
+	if err := r.saveTruncated(ctx, r.pending(), p, logs, history); err != nil {
 		return err
 	}
 	found, err := logs.FindStopped(ctx, history)
@@ -221,27 +212,29 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history extra.Prima
 		return err
 	}
 	if found.Unsaved != "" {
-		return errGone(found.Unsaved)
+		return purgedError(found.Unsaved)
 	}
 	if found.Empty() {
 		return nil
 	}
-	f, err := r.store.Save(ctx, logs, found, extra.Why{Term: p.Term, Reason: lacks(p)})
+	f, err := r.store.Save(ctx, logs, found, extra.Cause{Term: p.Term, Reason: errantReason(p)})
 	if err == nil {
-		r.told(f)
+		r.logSaved(f)
 	}
 	return err
 }
 
-// lacks is why transactions are saved that were found beside a primary.
-func lacks(p Primary) string { return fmt.Sprintf("the primary %s has never had them", p.Alias) }
-
-// errGone tells of transactions that cannot be saved.
-func errGone(gtids string) error {
-	return fmt.Errorf("the server has transactions that the primary lacks and that its binary logs no longer have: %s", gtids)
+// errantReason returns the reason recorded for transactions that primary p lacks.
+func errantReason(p Primary) string {
+	return fmt.Sprintf("primary %s does not have these transactions", p.Alias)
 }
 
-// StartFailed notes that the server did not start; on a copy that counts.
+// purgedError returns the error for errant transactions that can no longer be saved.
+func purgedError(gtids string) error {
+	return fmt.Errorf("the server has errant transactions that have been purged from its binlogs: %s", gtids)
+}
+
+// StartFailed records a failed server start, which counts toward rolling back a newly installed clone.
 func (r *Rejoin) StartFailed(cause error) error {
 	if r.clones == nil {
 		return cause
@@ -249,8 +242,7 @@ func (r *Rejoin) StartFailed(cause error) error {
 	return errors.Join(cause, r.clones.StartFailed(cause))
 }
 
-// Started tells a server that runs on a copy for the first time where it is, and lets a MySQL server copy and be copied. It is called
-// before anything else is made of a server that has just been found.
+// Started sets the GTID position of a server that runs on a new clone, and installs the clone plugin on MySQL. Call it before assigning a role to a newly detected server.
 func (r *Rejoin) Started(ctx context.Context, fl *flavor.Flavor) error {
 	if r.clones == nil {
 		return nil
@@ -261,22 +253,22 @@ func (r *Rejoin) Started(ctx context.Context, fl *flavor.Flavor) error {
 	if !fl.Has(flavor.CloneInstance) {
 		return nil
 	}
-	// A server that cannot be copied is good for everything else.
-	if err := r.clonePlugin(ctx, fl); err != nil {
-		r.cfg.Log.Warn("clone_unavailable", "error", err, "effect", "this server can neither be copied nor be replaced by a copy")
+	// A server without the clone plugin is otherwise fully usable.
+	if err := r.ensureClonePlugin(ctx, fl); err != nil {
+		r.cfg.Log.Warn("clone_unavailable", "error", err, "effect", "this server cannot be a clone donor or recipient")
 	}
 	return nil
 }
 
-// clonePlugin installs what a MySQL server needs for copies, unless it has it.
-func (r *Rejoin) clonePlugin(ctx context.Context, fl *flavor.Flavor) error {
+// ensureClonePlugin installs MySQL's clone plugin if it is missing.
+func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error {
 	res, err := r.cfg.DB.Query(ctx, "SELECT COUNT(*) FROM information_schema.plugins WHERE plugin_name = 'clone'")
 	if err != nil || res.Text(0, 0) != "0" {
 		return err
 	}
 	install, done := fl.ClonePlugin()
 	return r.cfg.DB.Session(ctx, func(c *dba.Conn) error {
-		return repl.Unlocked(ctx, c, fl, func() error {
+		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			if err := c.Exec(ctx, install); err != nil && dba.Errno(err) != done {
 				return fmt.Errorf("install the clone plugin: %w", err)
 			}
@@ -285,24 +277,24 @@ func (r *Rejoin) clonePlugin(ctx context.Context, fl *flavor.Flavor) error {
 	})
 }
 
-// told makes saved transactions known.
-func (r *Rejoin) told(f *tabletv1.ExtraFile) {
+// logSaved logs that errant transactions were saved.
+func (r *Rejoin) logSaved(f *tabletv1.ExtraFile) {
 	r.cfg.Log.Warn("transactions_saved", "gtids", f.GetGtids(), "transactions", f.GetTransactions(), "path", f.GetPath(), "reason", f.GetReason())
 }
 
-// decoder is the binary logs with the tool to read them.
-func (r *Rejoin) decoder() (extra.Logs, error) {
+// decoder returns the server's binlogs together with the tool that decodes them.
+func (r *Rejoin) decoder() (extra.Binlogs, error) {
 	names := []string{"mysqlbinlog"}
 	if r.cfg.Server.Binary().Flavor.IsMariaDB() {
 		names = []string{"mariadb-binlog", "mysqlbinlog"}
 	}
 	tool, err := r.cfg.Server.Binary().Tool(names...)
-	return extra.Logs{Dir: r.logs.Dir, Tool: tool}, err
+	return extra.Binlogs{Dir: r.binlogs.Dir, Tool: tool}, err
 }
 
-// history asks the primary what it has. It must have begun its reign: from then on it has all that it will ever have of earlier ones.
-func (r *Rejoin) history(ctx context.Context, p Primary) (out extra.Primary, err error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// primaryHistory returns the primary's GTID state. The primary must have written its term marker, because only then has it applied everything it will get from earlier terms.
+func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out extra.Primary, err error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	fl := r.cfg.Server.Binary().Flavor
 	addr := net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10))
@@ -310,32 +302,32 @@ func (r *Rejoin) history(ctx context.Context, p Primary) (out extra.Primary, err
 	defer db.Close()
 	res, err := db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".reign")
 	if err != nil {
-		return out, fmt.Errorf("ask %s for its reign: %w", p.Alias, err)
+		return out, fmt.Errorf("read the term marker of %s: %w", p.Alias, err)
 	}
 	if res.Text(0, 0) != strconv.FormatUint(p.Term, 10) {
-		return out, fmt.Errorf("%s has not begun its reign of term %d yet: its last one is %q", p.Alias, p.Term, res.Text(0, 0))
+		return out, fmt.Errorf("%s has not begun term %d yet: its last recorded term is %q", p.Alias, p.Term, res.Text(0, 0))
 	}
 	st, err := repl.ReadState(ctx, db, fl)
 	if err != nil {
-		return out, fmt.Errorf("ask %s for its position: %w", p.Alias, err)
+		return out, fmt.Errorf("read the position of %s: %w", p.Alias, err)
 	}
 	return historyOf(fl, p.Alias, st)
 }
 
-// historyOf is what a server has, by its state.
+// historyOf extracts the GTID history from a server's state.
 func historyOf(fl *flavor.Flavor, alias string, st flavor.State) (out extra.Primary, err error) {
 	if out.Executed, err = parse(fl, st.Executed); err != nil || !fl.IsMariaDB() {
 		return out, err
 	}
 	if st.BinlogState == nil {
-		return out, fmt.Errorf("%s does not say whose transactions are in its history", alias)
+		return out, fmt.Errorf("%s does not report gtid_binlog_state", alias)
 	}
 	out.State, err = gtid.ParseTriples(*st.BinlogState)
 	return out, err
 }
 
-// own is what the own server has.
-func (r *Rejoin) own(ctx context.Context) (out extra.Server, err error) {
+// localHistory returns the GTID state of the local server.
+func (r *Rejoin) localHistory(ctx context.Context) (out extra.Server, err error) {
 	fl := r.cfg.Server.Binary().Flavor
 	st, err := repl.ReadState(ctx, r.cfg.DB, fl)
 	if err != nil {
@@ -350,50 +342,50 @@ func (r *Rejoin) own(ctx context.Context) (out extra.Server, err error) {
 
 func parse(fl *flavor.Flavor, text *string) (gtid.Position, error) {
 	if text == nil {
-		return gtid.Position{}, errors.New("the server does not say its position")
+		return gtid.Position{}, errors.New("the server does not report its GTID position")
 	}
-	return gtid.Parse(fl.Family(), *text)
+	return gtid.Parse(fl.Kind(), *text)
 }
 
-// comparison is what the own server has and the primary lacks.
+// comparison is the result of checking the local server for errant transactions.
 type comparison struct {
-	own     extra.Server
+	local   extra.Server
 	primary extra.Primary
 	found   extra.Found
-	logs    extra.Logs
+	logs    extra.Binlogs
 }
 
-// compare reads the own server first, and its logs up to where they end then, so that what the primary writes meanwhile is no difference.
+// compare finds the local server's errant transactions. It reads the local position and binlog end before the primary's position, so that concurrent writes on the primary do not appear errant.
 func (r *Rejoin) compare(ctx context.Context, p Primary) (c comparison, err error) {
 	if c.logs, err = r.decoder(); err != nil {
 		return c, err
 	}
-	if c.own, err = r.own(ctx); err != nil {
-		return c, fmt.Errorf("ask the server what it has: %w", err)
+	if c.local, err = r.localHistory(ctx); err != nil {
+		return c, fmt.Errorf("read the server's GTID position: %w", err)
 	}
-	if c.logs.End, err = r.end(ctx); err != nil {
-		return c, fmt.Errorf("ask the server where its binary logs end: %w", err)
+	if c.logs.End, err = r.binlogEnd(ctx); err != nil {
+		return c, fmt.Errorf("read the server's binlog position: %w", err)
 	}
-	if c.primary, err = r.history(ctx, p); err != nil {
+	if c.primary, err = r.primaryHistory(ctx, p); err != nil {
 		return c, err
 	}
-	c.found, err = c.logs.Find(c.own, c.primary)
+	c.found, err = c.logs.Find(c.local, c.primary)
 	return c, err
 }
 
-// end is where the server's binary logs end now, at the border of a transaction.
-func (r *Rejoin) end(ctx context.Context) (extra.End, error) {
+// binlogEnd returns the server's current binlog position, which is a transaction boundary.
+func (r *Rejoin) binlogEnd(ctx context.Context) (extra.EndPosition, error) {
 	res, err := r.cfg.DB.Query(ctx, r.cfg.Server.Binary().Flavor.BinlogStatusQuery())
 	if err != nil {
-		return extra.End{}, err
+		return extra.EndPosition{}, err
 	}
 	if len(res.Rows) != 1 {
-		return extra.End{}, fmt.Errorf("it names %d binary logs instead of one", len(res.Rows))
+		return extra.EndPosition{}, fmt.Errorf("binlog status has %d rows, expected one", len(res.Rows))
 	}
 	row := res.Map(0)
 	size, err := strconv.ParseInt(row["Position"], 10, 64)
 	if err != nil {
-		return extra.End{}, fmt.Errorf("it says that they end at %q", row["Position"])
+		return extra.EndPosition{}, fmt.Errorf("invalid binlog offset %q", row["Position"])
 	}
-	return extra.End{File: filepath.Base(row["File"]), Size: size}, nil
+	return extra.EndPosition{File: filepath.Base(row["File"]), Size: size}, nil
 }

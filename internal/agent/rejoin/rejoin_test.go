@@ -14,7 +14,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestReport: the status tells of saved files without a look at the disk, which may hang; whoever asks for the list has it looked at.
+// TestReport verifies that the status reports saved files from a cache, because the disk may hang, and that listing the files refreshes the cache.
 func TestReport(t *testing.T) {
 	dir := t.TempDir()
 	files := filepath.Join(dir, "extra")
@@ -39,11 +39,11 @@ func TestReport(t *testing.T) {
 			t.Errorf("%s: %v, %v", what, s.Extra, s.Unknowns)
 		}
 	}
-	report("what an earlier agent has saved", 2, newer)
+	report("files saved by a previous agent", 2, newer)
 	if err := os.RemoveAll(files); err != nil {
 		t.Fatal(err)
 	}
-	report("before anybody has looked", 2, newer)
+	report("before the cache is refreshed", 2, newer)
 	if _, err := r.ListExtra(context.Background(), connect.NewRequest(&tabletv1.ListExtraRequest{})); err != nil {
 		t.Fatal(err)
 	}
@@ -56,29 +56,29 @@ func TestReport(t *testing.T) {
 	}
 	s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
 	if r.Report(s); s.Extra != nil || s.Unknowns["extra"] == "" {
-		t.Errorf("what could not be read is told as %v", s.Extra)
+		t.Errorf("an unreadable directory is reported as %v", s.Extra)
 	}
 }
 
-// TestJudged: only who has come to the end of the last look gives a copy up.
-func TestJudged(t *testing.T) {
+// TestReleaseError verifies that a failed final check aborts the clone unless the check was canceled.
+func TestReleaseError(t *testing.T) {
 	ended, end := context.WithCancel(t.Context())
 	end()
 	late, cancel := context.WithDeadline(t.Context(), time.Unix(0, 0))
 	defer cancel()
-	failure := errors.New("no such luck")
+	failure := errors.New("injected failure")
 	for name, tt := range map[string]struct {
 		ctx         context.Context
 		err         error
 		fails, kept bool
 	}{
-		"saved":                 {t.Context(), nil, false, false},
-		"cannot be saved":       {t.Context(), failure, true, true},
-		"the agent is ended":    {ended, failure, true, false},
-		"the time is up":        {late, failure, true, true},
-		"saved before it ended": {ended, nil, false, false},
+		"saved":                         {t.Context(), nil, false, false},
+		"cannot be saved":               {t.Context(), failure, true, true},
+		"canceled":                      {ended, failure, true, false},
+		"timed out":                     {late, failure, true, true},
+		"saved before the cancellation": {ended, nil, false, false},
 	} {
-		if err := judged(tt.ctx, tt.err); (err != nil) != tt.fails || errors.Is(err, clone.ErrKept) != tt.kept {
+		if err := releaseError(tt.ctx, tt.err); (err != nil) != tt.fails || errors.Is(err, clone.ErrMustKeepData) != tt.kept {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -16,50 +16,52 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// piece is how much of a copy goes into one message, in bytes.
-const piece = 1 << 20
+// sendChunkSize is the number of backup bytes in one stream message.
+const sendChunkSize = 1 << 20
 
-// errAdopted says that the agent has no hand on the server's files.
-var errAdopted = errors.New("this server was adopted: look after its data where it was started")
+// errAdopted means that the agent does not manage the server's files.
+var errAdopted = errors.New("not supported on an adopted server; manage its data outside Pelorus")
 
-// refused is an error about a state that does not allow the call.
-func refused(err error) error { return connect.NewError(connect.CodeFailedPrecondition, err) }
+// failedPrecondition marks an error as caused by a state that does not allow the request.
+func failedPrecondition(err error) error {
+	return connect.NewError(connect.CodeFailedPrecondition, err)
+}
 
-// later is an error that may pass.
-func later(err error) error { return connect.NewError(connect.CodeUnavailable, err) }
+// unavailable marks an error as retryable.
+func unavailable(err error) error { return connect.NewError(connect.CodeUnavailable, err) }
 
-// admit says whom the tablet follows in the term of a call.
-func (r *Rejoin) admit(ctx context.Context, term uint64) (Primary, error) {
+// checkRequest validates a request's term and returns the primary that the tablet replicates from in that term.
+func (r *Rejoin) checkRequest(ctx context.Context, term uint64) (Primary, error) {
 	if r.clones == nil {
-		return Primary{}, refused(errAdopted)
+		return Primary{}, failedPrecondition(errAdopted)
 	}
-	if err := r.cfg.Tablet.Admit(ctx, term); err != nil {
+	if err := r.cfg.Tablet.CheckTerm(ctx, term); err != nil {
 		return Primary{}, err
 	}
-	p, err := r.cfg.Tablet.Follows()
+	p, err := r.cfg.Tablet.ReplicationSource()
 	if err != nil {
-		return p, refused(err)
+		return p, failedPrecondition(err)
 	}
 	if p.Term != term {
-		return p, later(fmt.Errorf("the call is of term %d, and the topology that this tablet has read of term %d", term, p.Term))
+		return p, unavailable(fmt.Errorf("request term %d differs from term %d in this tablet's view of the topology", term, p.Term))
 	}
 	return p, nil
 }
 
-// SaveExtra writes what only this server has to a file.
+// SaveExtra writes the server's errant transactions to a file.
 func (r *Rejoin) SaveExtra(ctx context.Context, req *connect.Request[tabletv1.SaveExtraRequest]) (*connect.Response[tabletv1.SaveExtraResponse], error) {
-	p, err := r.admit(ctx, req.Msg.GetTerm())
+	p, err := r.checkRequest(ctx, req.Msg.GetTerm())
 	if err != nil {
 		return nil, err
 	}
-	r.saving.Lock()
-	defer r.saving.Unlock()
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
 	c, err := r.compare(ctx, p)
 	if err != nil {
-		return nil, later(err)
+		return nil, unavailable(err)
 	}
 	out := &tabletv1.SaveExtraResponse{
-		Position: proto.String(c.own.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()), Extra: proto.String(c.found.String()),
+		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()), Extra: proto.String(c.found.String()),
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -67,14 +69,14 @@ func (r *Rejoin) SaveExtra(ctx context.Context, req *connect.Request[tabletv1.Sa
 	if c.found.Saveable() == "" {
 		return connect.NewResponse(out), nil
 	}
-	if out.File, err = r.store.Save(ctx, c.logs, c.found, extra.Why{Term: p.Term, Reason: lacks(p)}); err != nil {
-		return nil, later(err)
+	if out.File, err = r.store.Save(ctx, c.logs, c.found, extra.Cause{Term: p.Term, Reason: errantReason(p)}); err != nil {
+		return nil, unavailable(err)
 	}
-	r.told(out.File)
+	r.logSaved(out.File)
 	return connect.NewResponse(out), nil
 }
 
-// ListExtra lists the files of saved transactions.
+// ListExtra lists the errant transaction files.
 func (r *Rejoin) ListExtra(context.Context, *connect.Request[tabletv1.ListExtraRequest]) (*connect.Response[tabletv1.ListExtraResponse], error) {
 	files, err := r.store.Files()
 	if err != nil {
@@ -83,7 +85,7 @@ func (r *Rejoin) ListExtra(context.Context, *connect.Request[tabletv1.ListExtraR
 	return connect.NewResponse(&tabletv1.ListExtraResponse{Files: files}), nil
 }
 
-// ReadExtra reads a piece of a file of saved transactions.
+// ReadExtra reads a chunk of an errant transaction file.
 func (r *Rejoin) ReadExtra(_ context.Context, req *connect.Request[tabletv1.ReadExtraRequest]) (*connect.Response[tabletv1.ReadExtraResponse], error) {
 	data, err := r.store.Read(req.Msg.GetName(), int64(req.Msg.GetOffset()))
 	if errors.Is(err, extra.ErrNotFound) {
@@ -95,17 +97,17 @@ func (r *Rejoin) ReadExtra(_ context.Context, req *connect.Request[tabletv1.Read
 	return connect.NewResponse(&tabletv1.ReadExtraResponse{Data: data}), nil
 }
 
-// Clone begins to copy another tablet's data.
+// Clone starts cloning another tablet's data.
 func (r *Rejoin) Clone(ctx context.Context, req *connect.Request[tabletv1.CloneRequest]) (*connect.Response[tabletv1.CloneResponse], error) {
-	if _, err := r.admit(ctx, req.Msg.GetTerm()); err != nil {
+	if _, err := r.checkRequest(ctx, req.Msg.GetTerm()); err != nil {
 		return nil, err
 	}
 	donor, err := r.cfg.Tablet.Peer(req.Msg.GetDonor())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	if family := r.cfg.Server.Binary().Family; donor.GetFlavor() != family {
-		return nil, refused(fmt.Errorf("%s is of the family %q, and this server of %q", donor.GetAlias(), donor.GetFlavor(), family))
+	if flavor := r.cfg.Server.Binary().FlavorName; donor.GetFlavor() != flavor {
+		return nil, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q", donor.GetAlias(), donor.GetFlavor(), flavor))
 	}
 	err = r.clones.Begin(ctx, req.Msg.GetId(), clone.Source{
 		Alias: donor.GetAlias(), Host: donor.GetHost(), Port: donor.GetMysqlPort(),
@@ -113,14 +115,14 @@ func (r *Rejoin) Clone(ctx context.Context, req *connect.Request[tabletv1.CloneR
 	})
 	switch {
 	case errors.Is(err, clone.ErrBusy), errors.Is(err, clone.ErrNoSpace):
-		return nil, refused(err)
+		return nil, failedPrecondition(err)
 	case err != nil:
-		return nil, later(err)
+		return nil, unavailable(err)
 	}
 	return connect.NewResponse(&tabletv1.CloneResponse{Clone: r.clones.Status()}), nil
 }
 
-// fetch takes what the donor's agent sends.
+// fetch receives the backup stream from the donor's agent.
 func (r *Rejoin) fetch(ctx context.Context, donor *topov1.Tablet, to io.Writer) error {
 	stream, err := r.cfg.Tablet.PeerClient(donor).SendData(ctx, connect.NewRequest(&tabletv1.SendDataRequest{For: &r.cfg.Alias}))
 	if err != nil {
@@ -138,79 +140,79 @@ func (r *Rejoin) fetch(ctx context.Context, donor *topov1.Tablet, to io.Writer) 
 		return err
 	}
 	if !complete {
-		return errors.New("the donor's agent ended before the end of the data")
+		return errors.New("the donor's agent closed the stream before the backup was complete")
 	}
 	return nil
 }
 
-// InstallClone puts a copy in the place of the server's data, if these hold nothing that would be lost.
+// InstallClone replaces the server's data with a clone, unless unsaved errant transactions would be lost.
 func (r *Rejoin) InstallClone(ctx context.Context, req *connect.Request[tabletv1.InstallCloneRequest]) (*connect.Response[tabletv1.InstallCloneResponse], error) {
-	p, err := r.admit(ctx, req.Msg.GetTerm())
+	p, err := r.checkRequest(ctx, req.Msg.GetTerm())
 	if err != nil {
 		return nil, err
 	}
-	// A copy that is in place already answers for other data.
+	// Skip the check on a repeated call, when the server may already have the cloned data.
 	st := r.clones.Status()
 	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY && !req.Msg.GetDiscardExtra() {
-		if err := r.nothingLost(ctx, p); err != nil {
+		if err := r.checkErrantSaved(ctx, p); err != nil {
 			return nil, err
 		}
 	}
 	if err := r.clones.Install(req.Msg.GetId(), req.Msg.GetDiscardExtra()); err != nil {
-		return nil, refused(err)
+		return nil, failedPrecondition(err)
 	}
-	r.cfg.Tablet.Look()
+	r.cfg.Tablet.TriggerReconcile()
 	return connect.NewResponse(&tabletv1.InstallCloneResponse{Clone: r.clones.Status()}), nil
 }
 
-// nothingLost refuses to give up transactions that are in no file. What the server takes afterwards is seen to when it has ended.
-func (r *Rejoin) nothingLost(ctx context.Context, p Primary) error {
+// checkErrantSaved fails if the server has errant transactions that are not saved to a file. Transactions committed after this check are saved once the server has stopped.
+func (r *Rejoin) checkErrantSaved(ctx context.Context, p Primary) error {
 	c, err := r.compare(ctx, p)
 	if err != nil {
-		return later(fmt.Errorf("find out whether the server has transactions of its own: %w", err))
+		return unavailable(fmt.Errorf("check for errant transactions: %w", err))
 	}
 	if c.found.Unsaved != "" {
-		return refused(errGone(c.found.Unsaved))
+		return failedPrecondition(purgedError(c.found.Unsaved))
 	}
 	if c.found.Empty() {
 		return nil
 	}
 	saved, err := r.store.Has(c.found.Saveable())
 	if err != nil {
-		return later(err)
+		return unavailable(err)
 	}
 	if !saved {
-		return refused(fmt.Errorf("the server has transactions that the primary lacks and that are in no file: %s", c.found.Saveable()))
+		return failedPrecondition(fmt.Errorf("the server has errant transactions that have not been saved to a file: %s", c.found.Saveable()))
 	}
 	return nil
 }
 
-// AbandonClone gives a copy up.
+// AbandonClone aborts a clone that is not installed yet.
 func (r *Rejoin) AbandonClone(_ context.Context, req *connect.Request[tabletv1.AbandonCloneRequest]) (*connect.Response[tabletv1.AbandonCloneResponse], error) {
 	if r.clones == nil {
-		return nil, refused(errAdopted)
+		return nil, failedPrecondition(errAdopted)
 	}
 	if err := r.clones.Abandon(req.Msg.GetId()); err != nil {
-		return nil, refused(err)
+		return nil, failedPrecondition(err)
 	}
 	return connect.NewResponse(&tabletv1.AbandonCloneResponse{}), nil
 }
 
-// SendData sends a copy of the server's data.
+// SendData streams a physical backup of a MariaDB server.
 func (r *Rejoin) SendData(ctx context.Context, req *connect.Request[tabletv1.SendDataRequest], stream *connect.ServerStream[tabletv1.SendDataResponse]) error {
 	if r.clones == nil {
-		return refused(errAdopted)
+		return failedPrecondition(errAdopted)
 	}
 	if !r.cfg.Server.Binary().Flavor.IsMariaDB() {
-		return refused(errors.New("servers of this family copy one another by themselves"))
+		return failedPrecondition(errors.New("cannot stream a backup: MySQL servers use the clone plugin"))
 	}
 	if r.clones.Pending() {
-		return later(errors.New("the server's own data are being replaced"))
+		return unavailable(errors.New("cannot act as a donor while a clone is replacing this server's data"))
 	}
 	r.cfg.Log.Info("data_sent", "for", req.Msg.GetFor())
-	out := bufio.NewWriterSize(writer{stream}, piece)
+	out := bufio.NewWriterSize(streamWriter{stream}, sendChunkSize)
 	if err := r.donor.Send(ctx, out); err != nil {
-		return later(err)
+		return unavailable(err)
 	}
 	if err := out.Flush(); err != nil {
 		return err
@@ -218,12 +220,12 @@ func (r *Rejoin) SendData(ctx context.Context, req *connect.Request[tabletv1.Sen
 	return stream.Send(&tabletv1.SendDataResponse{Complete: proto.Bool(true)})
 }
 
-// writer sends what is written to it.
-type writer struct {
+// streamWriter sends each write as a stream message.
+type streamWriter struct {
 	to *connect.ServerStream[tabletv1.SendDataResponse]
 }
 
-func (w writer) Write(b []byte) (int, error) {
+func (w streamWriter) Write(b []byte) (int, error) {
 	if err := w.to.Send(&tabletv1.SendDataResponse{Data: b}); err != nil {
 		return 0, err
 	}

@@ -13,12 +13,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// TestAcknowledgedAfterCut: a reign that is proven again goes on, with the replicas' acknowledgements, however its server was closed meanwhile.
-func TestAcknowledgedAfterCut(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p, ctx := promoted(t, family, true), t.Context()
-		r := newSite(t, family, 2, p.creds)
-		if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+// TestSemiSyncResumesAfterLeaseLoss verifies that a primary that regains its lease gets ACKs again, whether or not the fence completed.
+func TestSemiSyncResumesAfterLeaseLoss(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		p, ctx := newPrimary(t, flavor, true), t.Context()
+		r := newTestServer(t, flavor, 2, p.creds)
+		if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 			t.Fatal(err)
 		}
 		write := func(row int) error { return p.db.Exec(ctx, fmt.Sprintf("INSERT INTO shop.t VALUES (%d)", row)) }
@@ -28,21 +28,21 @@ func TestAcknowledgedAfterCut(t *testing.T) {
 		if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 			t.Fatal(err)
 		}
-		answers := stuck(t, p, 3)
-		cut, cancel := context.WithTimeout(ctx, inVain(family, time.Second))
+		results := startBlockedCommits(t, p, 3)
+		fenceCtx, cancel := context.WithTimeout(ctx, blockedFenceTimeout(flavor, time.Second))
 		defer cancel()
-		if err := p.rp.Cut(cut, p.db); err != nil && !errors.Is(err, repl.ErrTimeout) {
+		if err := p.rp.FenceOnLeaseLoss(fenceCtx, p.db); err != nil && !errors.Is(err, repl.ErrTimeout) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			if err := <-answers; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+			if err := <-results; err == nil {
+				t.Error("a commit succeeded without a semi-sync ACK")
 			}
 		}
 		if err := r.db.Exec(ctx, r.fl.StartReceiver()); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.rp.Open(ctx); err != nil {
+		if err := p.rp.EnableWrites(ctx); err != nil {
 			t.Fatal(err)
 		}
 		begin := time.Now()
@@ -56,14 +56,14 @@ func TestAcknowledgedAfterCut(t *testing.T) {
 	})
 }
 
-// TestCutsAtOnce: whoever closes a server does not undo what others do to close it, and clients that come again at once are told OK by none.
-func TestCutsAtOnce(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, true)
-		answers := stuck(t, s, 3)
-		ctx, cancel := context.WithTimeout(t.Context(), inVain(family, time.Second))
+// TestConcurrentFences verifies that concurrent fences do not undo each other, and that no commit succeeds for clients that reconnect immediately.
+func TestConcurrentFences(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		s := newPrimary(t, flavor, true)
+		results := startBlockedCommits(t, s, 3)
+		ctx, cancel := context.WithTimeout(t.Context(), blockedFenceTimeout(flavor, time.Second))
 		defer cancel()
-		var clients, cuts sync.WaitGroup
+		var clients, fences sync.WaitGroup
 		var ok atomic.Int32
 		closed := make(chan struct{})
 		for i := range 4 {
@@ -76,7 +76,7 @@ func TestCutsAtOnce(t *testing.T) {
 					}
 					c, err := client.Dial(t.Context(), s.appConfig())
 					if err != nil {
-						continue // MySQL lets nobody in
+						continue // offline_mode rejects logins
 					}
 					if _, err := c.Exec(t.Context(), fmt.Sprintf("INSERT INTO shop.t VALUES (%d)", row)); err == nil {
 						ok.Add(1)
@@ -86,25 +86,25 @@ func TestCutsAtOnce(t *testing.T) {
 			})
 		}
 		for range 3 {
-			cuts.Go(func() {
-				if err := s.rp.Cut(ctx, s.db); err != nil {
-					t.Logf("cut: %v", err) // MySQL ends a login that comes in the moment in which it goes offline
+			fences.Go(func() {
+				if err := s.rp.FenceOnLeaseLoss(ctx, s.db); err != nil {
+					t.Logf("fence: %v", err) // MySQL drops a login that races with offline_mode
 				}
 			})
 		}
-		cuts.Wait()
+		fences.Wait()
 		close(closed)
-		if err := s.rp.Fence(t.Context()); err != nil { // ends what waits still
+		if err := s.rp.Fence(t.Context()); err != nil { // releases the remaining waiters
 			t.Error(err)
 		}
 		clients.Wait()
 		for range 3 {
-			if <-answers == nil {
+			if <-results == nil {
 				ok.Add(1)
 			}
 		}
 		if n := ok.Load(); n > 0 {
-			t.Errorf("clients were told OK %d times for commits that nobody acknowledged", n)
+			t.Errorf("%d commits succeeded without a semi-sync ACK", n)
 		}
 	})
 }

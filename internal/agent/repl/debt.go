@@ -11,86 +11,86 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A replica of MariaDB throws away what it has received and not applied when it is restarted, or one of its threads is started while both are
-// stopped. It may have acknowledged that, and be the only one that had it. So what it had received is remembered until it has that again. One of
-// either family that begins anew with an empty data directory has lost everything.
+// A MariaDB replica discards its relay log when it restarts, and when one replication thread is started while both are stopped. It may have sent semi-sync ACKs for the unapplied transactions and held their only copy. The agent therefore persists the received position as the required position until the replica reaches it again. A replica of either flavor that starts with an empty data directory has lost all its transactions.
 
-// Debts remembers what a server had received, over restarts of everything.
-type Debts interface {
-	// Owed is what was given to Owe last, and the newest term at that time.
-	Owed() (had string, term uint64)
-	Owe(had string) error
-	// Emptied says that what is owed was lost together with all other data.
-	Emptied() bool
-	// Start is when a server of somebody else's was started, as Started was told last; empty if it never was.
-	Start() string
-	Started(at string) error
+// PositionStore persists the required position across restarts of the agent, the server and the host.
+type PositionStore interface {
+	// RequiredPosition returns the value last passed to SetRequiredPosition, and the highest known term at that time.
+	RequiredPosition() (stored string, term uint64)
+	SetRequiredPosition(stored string) error
+	// DataLost reports whether the required position results from the loss of the whole data directory.
+	DataLost() bool
+	// ServerStartTime returns the recorded start time of an adopted server, or "" if there is none.
+	ServerStartTime() string
+	SetServerStartTime(at string) error
 }
 
-// What is remembered is a position while the receiver is stopped: exactly that was received. lost stands for what nobody knows; before a position
-// it says that this was all when the server began to receive anew, and that it gets more since. Nothing is remembered of a server that has
-// lost nothing and receives.
-const lost = "?"
+// unknownMarker flags an inexact required position. The stored value has one of four forms:
+//
+//   - "": the server has lost nothing and is receiving.
+//   - "POS": the receiver is stopped and had received exactly POS.
+//   - "?": the received position is unknown.
+//   - "?POS": POS covers everything received before the receiver resumed. More may have arrived since.
+const unknownMarker = "?"
 
-// LosesData remembers, before a server gets an empty data directory or a copy of another's, that nobody knows what it had received.
-func LosesData(d Debts) error { return d.Owe(lost) }
+// RecordDataLoss marks the received position as unknown. Call it before the server gets an empty data directory or a clone.
+func RecordDataLoss(store PositionStore) error { return store.SetRequiredPosition(unknownMarker) }
 
-// boundTime is how long the source may take to say where it is: four round trips. Other operations on the server wait meanwhile.
-const boundTime = 2 * time.Second
+// sourcePositionTimeout bounds reading the source's position, which takes four round trips and blocks other operations on the server.
+const sourcePositionTimeout = 2 * time.Second
 
-// Remember gives r the memory of what its server had received, and returns r. Without one nothing is remembered.
-func (r *Repl) Remember(d Debts) *Repl {
-	r.debts = d
+// WithPositionStore sets the store for the required position and returns r. Without a store nothing is persisted.
+func (r *Repl) WithPositionStore(store PositionStore) *Repl {
+	r.positions = store
 	return r
 }
 
-func (r *Repl) owed() (had string, term uint64) {
-	if r.debts == nil {
+func (r *Repl) requiredPosition() (stored string, term uint64) {
+	if r.positions == nil {
 		return "", 0
 	}
-	return r.debts.Owed()
+	return r.positions.RequiredPosition()
 }
 
-func (r *Repl) emptied() bool { return r.debts != nil && r.debts.Emptied() }
+func (r *Repl) dataLost() bool { return r.positions != nil && r.positions.DataLost() }
 
-func (r *Repl) owe(had string) error {
-	if r.debts == nil {
+func (r *Repl) setRequiredPosition(stored string) error {
+	if r.positions == nil {
 		return nil
 	}
-	return r.debts.Owe(had)
+	return r.positions.SetRequiredPosition(stored)
 }
 
-// Owed is what a server lacks of what it had received by its agent's memory, as a position up to which it must get; empty if it has all, and
-// nil if nobody can tell.
-func Owed(had string, has Progress) *string {
-	bound, fetches := strings.CutPrefix(had, lost)
+// UnmetPosition returns the position that a server must still reach, given the stored required position. It returns "" if the server is missing no received transactions, and nil if that is unknown.
+func UnmetPosition(stored string, current Progress) *string {
+	bound, resumed := strings.CutPrefix(stored, unknownMarker)
 	switch {
-	case had == lost, has.Received == nil && (had == "" || fetches):
+	case stored == unknownMarker, current.Received == nil && (stored == "" || resumed):
 		return nil
-	case had == "", covers(has.Received, bound), covers(has.Applied, bound):
+	case stored == "", covers(current.Received, bound), covers(current.Applied, bound):
 		return new(string)
 	}
 	return &bound
 }
 
-// ReportOwed adds to a status what its server lacks of what it had received.
-func ReportOwed(d Debts, s *tabletv1.FullStatus) {
-	had, _ := d.Owed()
-	s.Replication.Emptied = new(d.Emptied())
-	has := Progress{Received: s.Replication.Received, Applied: s.Replication.Applied}
+// ReportRequiredPosition adds the server's unmet required position to a status.
+func ReportRequiredPosition(store PositionStore, s *tabletv1.FullStatus) {
+	stored, _ := store.RequiredPosition()
+	s.Replication.Emptied = new(store.DataLost())
+	current := Progress{Received: s.Replication.Received, Applied: s.Replication.Applied}
 	if s.Replication.Configured != nil && !s.Replication.GetConfigured() {
-		has = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
+		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
-	if s.Replication.Owed = Owed(had, has); s.Replication.Owed == nil {
-		s.Unknowns["replication.owed"] = "the server was restarted or has a new data directory, and does not know what it had received before"
+	if s.Replication.Owed = UnmetPosition(stored, current); s.Replication.Owed == nil {
+		s.Unknowns["replication.owed"] = "the previously received position is unknown because the server was restarted or has a new data directory"
 	}
 }
 
-// parseBoth reads two positions of one family, whichever that is.
+// parseBoth parses two positions with whichever flavor fits both.
 func parseBoth(a, b string) (x, y gtid.Position, ok bool) {
-	for _, family := range []gtid.Family{gtid.MariaDB, gtid.MySQL} {
-		x, err := gtid.Parse(family, a)
-		y, cause := gtid.Parse(family, b)
+	for _, flavorKind := range []gtid.Flavor{gtid.MariaDB, gtid.MySQL} {
+		x, err := gtid.Parse(flavorKind, a)
+		y, cause := gtid.Parse(flavorKind, b)
 		if err == nil && cause == nil {
 			return x, y, true
 		}
@@ -98,159 +98,155 @@ func parseBoth(a, b string) (x, y gtid.Position, ok bool) {
 	return x, y, false
 }
 
-// covers says whether a position certainly is as far as another one.
-func covers(has *string, want string) bool {
-	if has == nil {
+// covers reports whether current is known to contain want.
+func covers(current *string, want string) bool {
+	if current == nil {
 		return false
 	}
-	mine, theirs, ok := parseBoth(*has, want)
+	mine, theirs, ok := parseBoth(*current, want)
 	order := gtid.Compare(mine, theirs)
 	return ok && (order == gtid.Equal || order == gtid.Ahead)
 }
 
-// account completes what a replica says whose receiver is stopped by what it had received before. If it lacks some of that it does not say
-// what it has received.
-func (r *Repl) account(p Progress) (Progress, error) {
-	had, _ := r.owed()
-	keeps := r.fl.Has(flavor.KeepsReceived)
-	if keeps && had == "" {
+// finalizeProgress combines the progress of a stopped receiver with the required position, and updates the store. It clears Received if the replica may be missing received transactions.
+func (r *Repl) finalizeProgress(p Progress) (Progress, error) {
+	stored, _ := r.requiredPosition()
+	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog)
+	if keepsRelayLog && stored == "" {
 		return p, nil
 	}
-	p.Owed = Owed(had, p)
+	p.Required = UnmetPosition(stored, p)
 	switch {
-	case text(p.Owed) != "" || p.Owed == nil:
+	case text(p.Required) != "" || p.Required == nil:
 		p.Received, p.Incomplete = nil, true
 		return p, nil
-	case keeps:
-		return p, r.owe("")
-	case p.Received == nil: // it was restarted, and had applied everything
+	case keepsRelayLog:
+		return p, r.setRequiredPosition("")
+	case p.Received == nil: // restarted after applying everything
 		p.Received = p.Applied
 	}
-	return p, r.owe(text(p.Received))
+	return p, r.setRequiredPosition(text(p.Received))
 }
 
-// discards says that the start of one thread throws away what the server is known to have received and not applied.
-func (r *Repl) discards(rs flavor.ReplicaStatus) bool {
-	return !r.fl.Has(flavor.KeepsReceived) && text(rs.Receiver) == "No" && text(rs.Applier) == "No" &&
+// startDiscardsRelayLog reports whether starting a replication thread would discard transactions that are known to be received but not applied.
+func (r *Repl) startDiscardsRelayLog(rs flavor.ReplicaStatus) bool {
+	return !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) == "No" && text(rs.Applier) == "No" &&
 		rs.Received != nil && !covers(rs.Applied, *rs.Received)
 }
 
-// forfeit remembers what a server had received, before it receives anew or throws that away; keeps says that it goes on with what it has received. From
-// then on it gets more, which only the server knows of. While the receiver is held all is known already.
-func (r *Repl) forfeit(rs flavor.ReplicaStatus, keeps, held bool) error {
-	had, _ := r.owed()
-	if r.fl.Has(flavor.KeepsReceived) || had == "" && keeps || had != "" && held {
+// persistReceived updates the required position before the receiver resumes or the relay log is discarded. keepsRelayLog is true if the relay log survives. A resumed receiver advances beyond the stored position, so that position is flagged as inexact. If held is true the receiver stays stopped, and an already stored position remains valid.
+func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool) error {
+	stored, _ := r.requiredPosition()
+	if r.fl.Has(flavor.KeepsRelayLog) || stored == "" && keepsRelayLog || stored != "" && held {
 		return nil
 	}
-	bound, fetches := strings.CutPrefix(had, lost)
+	bound, resumed := strings.CutPrefix(stored, unknownMarker)
 	switch {
-	case had == lost, rs.Received == nil && (had == "" || fetches): // it was restarted
-		return r.owe(lost)
-	case rs.Received != nil && (had == "" || covers(rs.Received, bound)):
+	case stored == unknownMarker, rs.Received == nil && (stored == "" || resumed): // it was restarted
+		return r.setRequiredPosition(unknownMarker)
+	case rs.Received != nil && (stored == "" || covers(rs.Received, bound)):
 		bound = *rs.Received
 	}
-	if keeps && !r.emptied() && covers(rs.Received, bound) || covers(rs.Applied, bound) {
-		return r.owe("")
+	if keepsRelayLog && !r.dataLost() && covers(rs.Received, bound) || covers(rs.Applied, bound) {
+		return r.setRequiredPosition("")
 	}
-	return r.owe(lost + bound)
+	return r.setRequiredPosition(unknownMarker + bound)
 }
 
-// noticeStart looks whether somebody else has started the server since the last time. If it starts its replication by itself it is fetching again what it has
-// thrown away, which does not show.
-func (r *Repl) noticeStart(ctx context.Context, rs flavor.ReplicaStatus) error {
-	if !r.foreign || r.debts == nil || r.fl.Has(flavor.KeepsReceived) {
+// detectRestart records a possible relay log loss if an adopted server has restarted since the last check. Such a server may resume replication by itself, and its status does not show that it is refetching discarded transactions.
+func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error {
+	if !r.adopted || r.positions == nil || r.fl.Has(flavor.KeepsRelayLog) {
 		return nil
 	}
-	res, err := r.db.Query(ctx, r.fl.StartQuery())
+	res, err := r.db.Query(ctx, r.fl.StartTimeQuery())
 	if err != nil {
-		return fmt.Errorf("ask when the server was started: %w", err)
+		return fmt.Errorf("query the server's start time: %w", err)
 	}
 	at := res.Text(0, 0)
-	if at == r.debts.Start() {
+	if at == r.positions.ServerStartTime() {
 		return nil
 	}
-	rs.Received = nil // what it says is what it has got since
-	if err := r.forfeit(rs, false, false); err != nil {
+	rs.Received = nil // it covers only the time since the restart
+	if err := r.persistReceived(rs, false, false); err != nil {
 		return err
 	}
-	return r.debts.Started(at)
+	return r.positions.SetServerStartTime(at)
 }
 
-// Settle looks whether a replica that follows has again what it had received before that was thrown away. After a restart nobody knows how much that
-// was, but it can't have been more than its primary has now.
-func (r *Repl) Settle(ctx context.Context, src Source) error {
-	had, term := r.owed()
-	if had == "" || src.HoldReceiver {
+// UpdateRequiredPosition clears the required position once the replica has reached it. If a restart left that position unknown, it uses the primary's current position as an upper bound.
+func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
+	stored, term := r.requiredPosition()
+	if stored == "" || src.HoldReceiver {
 		return nil
 	}
-	// The first transaction of a later reign comes after all that counts of those before.
-	if last, err := r.lastReign(ctx); err != nil {
+	// The marker of a later term follows all surviving transactions of earlier terms.
+	if last, err := r.lastTermMarker(ctx); err != nil {
 		return err
 	} else if last > term {
-		return r.owe("")
+		return r.setRequiredPosition("")
 	}
-	bound, more := strings.TrimPrefix(had, lost), lost
+	bound, prefix := strings.TrimPrefix(stored, unknownMarker), unknownMarker
 	if bound == "" {
-		// While nothing comes from the source it may be away, and everybody else would wait for its answer: a later look asks.
+		// If the receiver is not connected, the source may be down and querying it would block other operations. A later pass retries.
 		rs, _, err := r.status(ctx)
-		if err != nil || src.Aside || text(rs.Receiver) != "Yes" && !purged(rs) {
+		if err != nil || src.Temporary || text(rs.Receiver) != "Yes" && !sourcePurged(rs) {
 			return err
 		}
-		if text(rs.Receiver) == "No" { // it gets no more
-			more = ""
+		if text(rs.Receiver) == "No" { // the receiver cannot advance
+			prefix = ""
 		}
-		asking, cancel := context.WithTimeout(ctx, boundTime)
+		queryCtx, cancel := context.WithTimeout(ctx, sourcePositionTimeout)
 		defer cancel()
-		source, _ := r.open(src)
+		source, _ := r.dialSource(src)
 		defer source.Close()
-		st, err := ReadState(asking, source, r.fl)
+		st, err := ReadState(queryCtx, source, r.fl)
 		at := st.Executed
-		if r.fl.IsMariaDB() { // what it has executed and not logged, as before it was adopted, no replica ever gets
+		if r.fl.IsMariaDB() { // unlogged transactions, such as those from before adoption, never replicate
 			at = st.BinlogPos
 		}
-		if err != nil || at == nil || *at == "" && src.Term > 1 { // a source with nothing has lost its data too
+		if err != nil || at == nil || *at == "" && src.Term > 1 { // an empty source has lost its data too
 			return nil
 		}
 		bound = *at
 	}
-	has, err := r.progress(ctx)
+	current, err := r.progress(ctx)
 	if err != nil {
 		return err
 	}
 	switch {
-	case covers(has.Received, bound) && (!r.emptied() || covers(has.Applied, bound)): // else a restart of MariaDB could lose nearly all again
-		return r.owe("")
-	case had == lost:
-		return r.owe(more + bound)
+	case covers(current.Received, bound) && (!r.dataLost() || covers(current.Applied, bound)): // until it is applied, a MariaDB restart could lose nearly everything again
+		return r.setRequiredPosition("")
+	case stored == unknownMarker:
+		return r.setRequiredPosition(prefix + bound)
 	}
 	return nil
 }
 
-// stranded says that a receiver is not to be tried again: it needs logs that are gone, and after each start nobody would know for a while what its server owes.
-func (r *Repl) stranded(rs flavor.ReplicaStatus) bool {
-	had, _ := r.owed()
-	return had != "" && !strings.HasPrefix(had, lost) && rs.Received == nil && purged(rs)
+// blockedByPurge reports whether the receiver must not be restarted because it needs binlogs that the source has purged. Each attempt would make the required position unknown for a while.
+func (r *Repl) blockedByPurge(rs flavor.ReplicaStatus) bool {
+	stored, _ := r.requiredPosition()
+	return stored != "" && !strings.HasPrefix(stored, unknownMarker) && rs.Received == nil && sourcePurged(rs)
 }
 
-func purged(rs flavor.ReplicaStatus) bool {
+func sourcePurged(rs flavor.ReplicaStatus) bool {
 	return flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Purged
 }
 
-// blank refuses a server that has lost its data and executed nothing since, unless the reign is the shard's first: it may have been chosen for what it had.
-func (r *Repl) blank(ctx context.Context, term uint64) error {
-	if had, _ := r.owed(); had == "" || term <= 1 {
+// checkHasData rejects the promotion of a server that lost its data and has executed nothing since, because it may have been elected for the data it had. The shard's first term is exempt.
+func (r *Repl) checkHasData(ctx context.Context, term uint64) error {
+	if stored, _ := r.requiredPosition(); stored == "" || term <= 1 {
 		return nil
 	}
 	if st, err := r.state(ctx); err != nil || text(st.Executed) != "" {
 		return err
 	}
-	return fmt.Errorf("the server has none of the shard's data. Let a tablet reign that has them (pelorus reparent emergency), or lose them (pelorus tablet start --lose-received): %w", ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: its data was lost; promote another with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", ErrRefused)
 }
 
-// paid says whether the server has applied what it had received, which it must have before it reigns: others may not have it.
-func (r *Repl) paid(ctx context.Context) error {
-	had, _ := r.owed()
-	bound := strings.TrimPrefix(had, lost)
+// checkRequiredPosition rejects the promotion of a server that has not applied its required position. The missing transactions may exist on no other server.
+func (r *Repl) checkRequiredPosition(ctx context.Context) error {
+	stored, _ := r.requiredPosition()
+	bound := strings.TrimPrefix(stored, unknownMarker)
 	if bound == "" {
 		return nil
 	}
@@ -258,22 +254,21 @@ func (r *Repl) paid(ctx context.Context) error {
 	if err != nil || covers(st.Executed, bound) {
 		return err
 	}
-	return fmt.Errorf("the server was restarted before it had applied all that it had received, or has lost its data: it has %s, had received %s, and nobody else may have the rest. "+
-		"Let a tablet reign that has it, such as the former primary (pelorus reparent emergency), or lose it (pelorus tablet start --lose-received): %w", text(st.Executed), bound, ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: the server lost its data or restarted before it had applied its relay log (executed %s, received %s), and the missing transactions may exist nowhere else; promote a tablet that has them, such as the former primary, with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", text(st.Executed), bound, ErrRefused)
 }
 
-// owing returns the position of a server together with what it owes: a reign that ends there has acknowledged both.
-func (r *Repl) owing(position string) string {
-	had, _ := r.owed()
-	bound := strings.TrimPrefix(had, lost)
+// withRequiredPosition returns the union of position and the required position. A term that ends on this server must account for acknowledged transactions in both.
+func (r *Repl) withRequiredPosition(position string) string {
+	stored, _ := r.requiredPosition()
+	bound := strings.TrimPrefix(stored, unknownMarker)
 	if bound == "" {
 		return position
 	}
-	has, owed, ok := parseBoth(position, bound)
+	current, required, ok := parseBoth(position, bound)
 	if !ok {
 		return position
 	}
-	all, err := has.Union(owed)
+	all, err := current.Union(required)
 	if err != nil {
 		return position
 	}

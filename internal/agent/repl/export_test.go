@@ -1,4 +1,4 @@
 package repl
 
-// BeforeCut lets f run in each demotion when it has looked at the sessions for the last time, and before it ends them.
-func (r *Repl) BeforeCut(f func()) { r.beforeCut = f }
+// BeforeDisconnect makes Demote call f after the last check of the sessions and before it disconnects them.
+func (r *Repl) BeforeDisconnect(f func()) { r.beforeDisconnect = f }

@@ -12,61 +12,56 @@ import (
 )
 
 const (
-	// gentleTime is how long writes that are under way get to end before their clients are cut off, and patientTime if nothing is wrong with
-	// the server: a slow disk makes each of several flushes long.
-	gentleTime  = time.Second
-	patientTime = 3 * time.Second
-	// cutOffTime bounds cutting off clients when whoever wanted the server closed has stopped to wait.
-	cutOffTime = 5 * time.Second
-	// sameIDs is how long a server must have run for its sessions' ids to say which they are: it counts from 1 again when it is
-	// started. A gateway that has lost a session asks for it within 2 s, so ids from before the start are out of question, though the server
-	// counts its age in whole seconds.
-	sameIDs = 6 * time.Second
+	// writeGracePeriod is how long running writes get to finish before their clients are disconnected. A healthy server gets plannedWriteGracePeriod, because a commit takes several flushes and the disk may be slow.
+	writeGracePeriod        = time.Second
+	plannedWriteGracePeriod = 3 * time.Second
+	// disconnectTimeout bounds disconnecting clients, which continues after the caller's context is done.
+	disconnectTimeout = 5 * time.Second
+	// minUptimeForSessionIDs is the uptime after which connection IDs are unambiguous. They restart at 1 when the server starts. A gateway asks about a lost session within 2 s, so this excludes IDs from before the start, even though uptime is reported in whole seconds.
+	minUptimeForSessionIDs = 6 * time.Second
 )
 
-// fenceGently lets the statements that are under way end: the server becomes read-only first, so that writes are refused and
-// not cut in the middle, where nobody could say what became of them; then the clients are cut off. If
-// something holds that up for longer than wait, clients are cut off all the same. It returns the sessions that were seen idle in between.
-func (r *Repl) fenceGently(ctx context.Context, wait time.Duration) (idle []uint32, err error) {
-	closed := false
+// fenceGracefully sets read_only first and then disconnects the clients. Running writes can finish and new ones are rejected, so no write ends with an unknown outcome. If read_only blocks for longer than wait, the clients are disconnected anyway. It returns the sessions that were seen idle between the two steps.
+func (r *Repl) fenceGracefully(ctx context.Context, wait time.Duration) (idle []uint32, err error) {
+	readOnly := false
 	err = r.db.Session(ctx, func(c *dba.Conn) error {
 		running, err := uptime(ctx, c)
 		if err != nil {
 			return err
 		}
-		closing := fence.Start(ctx, administrator{c}, r.fl.ReadOnly()[0])
-		ended, err := within(ctx, wait, closing.Done())
+		setReadOnly := fence.Start(ctx, fenceConn{c}, r.fl.ReadOnly()[0])
+		ended, err := waitResult(ctx, wait, setReadOnly.Done())
 		if err != nil {
 			return fmt.Errorf("make the server read-only: %w", err)
 		}
-		if closed = ended; closed {
-			idle, err = fence.Server{Flavor: r.fl, Apps: r.apps}.Quiet(ctx, administrator{c})
-			if running < sameIDs {
+		if readOnly = ended; readOnly {
+			idle, err = fence.Server{Flavor: r.fl, Apps: r.apps}.Drain(ctx, fenceConn{c})
+			if running < minUptimeForSessionIDs {
 				idle = nil
 			}
-			if r.beforeCut != nil {
-				r.beforeCut()
+			if r.beforeDisconnect != nil {
+				r.beforeDisconnect()
 			}
-			return errors.Join(err, r.cutOff(ctx, administrator{c}))
+			return errors.Join(err, r.disconnectAfterReadOnly(ctx, fenceConn{c}))
 		}
-		// Killed or not, it ends: if commits without acknowledgement are in its way, the fence below ends their clients.
-		through, err := closing.Stop(ctx, r.session)
+		// The statement ends whether or not the KILL succeeds. If it is blocked by commits that wait for an ACK, the fence below disconnects their clients.
+		succeeded, err := setReadOnly.Stop(ctx, r.session)
 		if err != nil {
-			return fmt.Errorf("take back what waits for writes to end: %w", err)
+			return fmt.Errorf("cancel the blocked SET read_only: %w", err)
 		}
-		if closed = through; closed { // by a hair: nobody was seen idle
-			return r.cutOff(ctx, administrator{c})
+		if readOnly = succeeded; readOnly { // it succeeded just before the KILL; no sessions were seen idle
+			return r.disconnectAfterReadOnly(ctx, fenceConn{c})
 		}
 		return nil
 	})
-	if err != nil || closed {
+	if err != nil || readOnly {
 		return idle, err
 	}
 	return nil, r.fence(ctx, false)
 }
 
-// within waits for a result until the time is over or ctx ends. One that is there in the end counts.
-func within(ctx context.Context, wait time.Duration, result <-chan error) (ended bool, err error) {
+// waitResult waits for a result until wait elapses or ctx is done. A result that is ready at that moment is still returned.
+func waitResult(ctx context.Context, wait time.Duration, result <-chan error) (ended bool, err error) {
 	t := time.NewTimer(wait)
 	defer t.Stop()
 	select {
@@ -83,26 +78,25 @@ func within(ctx context.Context, wait time.Duration, result <-chan error) (ended
 	}
 }
 
-// cutOff cuts off the clients of a server that has just become read-only, also after ctx has ended: they took it for the open primary, and nobody
-// looks again whether they are gone. c may be broken.
-func (r *Repl) cutOff(ctx context.Context, c fence.Conn) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cutOffTime)
+// disconnectAfterReadOnly disconnects the clients of a server that has just become read-only, even if ctx is done. They still treat it as the primary, and no later step checks for them. It uses a new connection if c is broken.
+func (r *Repl) disconnectAfterReadOnly(ctx context.Context, c fence.Conn) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), disconnectTimeout)
 	defer cancel()
-	if err := c.Exec(ctx, r.fl.CutClients(r.apps)...); err == nil {
+	if err := c.Exec(ctx, r.fl.DisconnectClients(r.apps)...); err == nil {
 		return nil
 	}
-	return wrap("cut off clients", r.session(ctx, func(c fence.Conn) error { return c.Exec(ctx, r.fl.CutClients(r.apps)...) }))
+	return wrap("disconnect clients", r.session(ctx, func(c fence.Conn) error { return c.Exec(ctx, r.fl.DisconnectClients(r.apps)...) }))
 }
 
-// uptime is how long the server has run, in whole seconds.
+// uptime returns the server's uptime in whole seconds.
 func uptime(ctx context.Context, c *dba.Conn) (time.Duration, error) {
 	res, err := c.Query(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'", 1)
 	if err != nil {
-		return 0, fmt.Errorf("ask since when the server runs: %w", err)
+		return 0, fmt.Errorf("query the server's uptime: %w", err)
 	}
 	seconds, err := strconv.ParseInt(res.Text(0, 1), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("ask since when the server runs: %w", err)
+		return 0, fmt.Errorf("parse the server's uptime: %w", err)
 	}
 	return time.Duration(seconds) * time.Second, nil
 }

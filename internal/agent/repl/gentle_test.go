@@ -5,26 +5,25 @@ import (
 	"testing"
 )
 
-// TestCutOffAllTheSame: a server that was made read-only has lost its clients, also if whoever wanted that stopped to wait in between, and so has
-// one that somebody else has closed and not cut.
-func TestCutOffAllTheSame(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, false)
+// TestDemoteAlwaysDisconnectsClients verifies that clients are disconnected even if the caller cancels after read_only is set, or if the server was already read-only.
+func TestDemoteAlwaysDisconnectsClients(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		s := newPrimary(t, flavor, false)
 		before := s.app(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		s.rp.BeforeCut(cancel)
+		s.rp.BeforeDisconnect(cancel)
 		if _, err := s.rp.Demote(ctx, 0); err == nil {
-			t.Error("it is told as done to somebody who has gone")
+			t.Error("Demote succeeded although its context was canceled")
 		}
 		if v := s.text(t, "SELECT @@GLOBAL.read_only"); v != "1" {
 			t.Fatalf("read_only is %s", v)
 		}
 		if _, _, err := before.QueryAll(t.Context(), "SELECT 1"); err == nil {
-			t.Error("a client reads on from a server that it took for the open primary")
+			t.Error("a client can still read from the demoted primary")
 		}
 
-		if err := s.rp.Open(t.Context()); err != nil {
+		if err := s.rp.EnableWrites(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		before = s.app(t)
@@ -35,7 +34,7 @@ func TestCutOffAllTheSame(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, _, err := before.QueryAll(t.Context(), "SELECT 1"); err == nil {
-			t.Error("a client reads on from a server that was closed already")
+			t.Error("a client can still read from a server that was already read-only")
 		}
 	})
 }

@@ -8,20 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestHole: a MySQL replica that had its source's number, and left out what came meanwhile, fetches it again.
-func TestHole(t *testing.T) {
-	p := promoted(t, servers.MySQL, false)
-	r := newSite(t, servers.MySQL, 2, p.creds)
+// TestGTIDGapIsRefetched verifies that a MySQL replica refetches the transactions it skipped while it had its source's server_id.
+func TestGTIDGapIsRefetched(t *testing.T) {
+	p := newPrimary(t, servers.MySQL, false)
+	r := newTestServer(t, servers.MySQL, 2, p.creds)
 	ctx := t.Context()
-	arrived := func() {
+	waitCaughtUp := func() {
 		t.Helper()
 		if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
-			t.Fatalf("the replica does not get anywhere: at %s, %v", at, err)
+			t.Fatalf("the replica did not catch up: at %s, %v", at, err)
 		}
 	}
-	follow := func() {
+	replicate := func() {
 		t.Helper()
-		if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+		if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -31,9 +31,9 @@ func TestHole(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	follow()
+	replicate()
 	write(1)
-	arrived()
+	waitCaughtUp()
 	if err := r.db.Exec(ctx, "STOP REPLICA SQL_THREAD"); err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestHole(t *testing.T) {
 			t.Fatal(ctx.Err())
 		}
 	}
-	number := r.text(t, "SELECT @@GLOBAL.server_id")
+	serverID := r.text(t, "SELECT @@GLOBAL.server_id")
 	if err := r.db.Exec(ctx, "SET GLOBAL server_id = "+p.text(t, "SELECT @@GLOBAL.server_id"), "START REPLICA SQL_THREAD"); err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestHole(t *testing.T) {
 			t.Fatal(ctx.Err())
 		}
 	}
-	if err := r.db.Exec(ctx, "SET GLOBAL server_id = "+number); err != nil {
+	if err := r.db.Exec(ctx, "SET GLOBAL server_id = "+serverID); err != nil {
 		t.Fatal(err)
 	}
 	write(3)
@@ -68,11 +68,11 @@ func TestHole(t *testing.T) {
 		}
 	}
 	if n := r.text(t, "SELECT COUNT(*) FROM shop.t"); n != "2" {
-		t.Fatalf("the replica has %s rows, and was to leave one out", n)
+		t.Fatalf("the replica has %s rows, want one skipped", n)
 	}
-	follow()
-	follow()
-	arrived()
+	replicate()
+	replicate()
+	waitCaughtUp()
 	if n := r.text(t, "SELECT COUNT(*) FROM shop.t"); n != "3" {
 		t.Errorf("the replica has %s rows", n)
 	}

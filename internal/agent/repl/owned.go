@@ -9,22 +9,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// owned is what a MySQL source has in its binary log and does not count as executed, since it waits for an acknowledgement: a replica may
-// have it by way of another. MariaDB counts it.
-func (r *Repl) owned(ctx context.Context, source *dba.DB) (gtid.Position, error) {
+// ownedGTIDs returns a MySQL source's gtid_owned. Transactions that wait for a semi-sync ACK are in the binlog but not yet in gtid_executed, and a replica may already have them through another replica. MariaDB includes them in its position.
+func (r *Repl) ownedGTIDs(ctx context.Context, source *dba.DB) (gtid.Position, error) {
 	res, err := source.Query(ctx, "SELECT @@GLOBAL.gtid_owned")
 	if err != nil {
-		return gtid.Position{}, fmt.Errorf("read what the source is about to commit: %w", err)
+		return gtid.Position{}, fmt.Errorf("read the source's gtid_owned: %w", err)
 	}
-	own, err := gtid.Parse(r.fl.Family(), withoutOwners(res.Text(0, 0)))
+	own, err := gtid.Parse(r.fl.Kind(), withoutOwners(res.Text(0, 0)))
 	if err != nil {
-		return gtid.Position{}, fmt.Errorf("read what the source is about to commit: %w", err)
+		return gtid.Position{}, fmt.Errorf("parse the source's gtid_owned: %w", err)
 	}
 	return own, nil
 }
 
-// withoutOwners makes a set of @@gtid_owned, whose entries are UUID:NUMBER#THREAD, with any number of NUMBER#THREAD after colons; of a
-// number that several threads wait for there are several owners. Tagged ones have the tag between colons (MySQL 8.4 manual, 19.1.6.5).
+// withoutOwners converts the value of @@gtid_owned to a GTID set. Each entry is a UUID followed by colon-separated NUMBER#THREAD items. A number that several threads wait for has several owners. A tag appears as an item of its own (MySQL 8.4 manual, 19.1.6.5).
 func withoutOwners(text string) string {
 	var out []string
 	for entry := range strings.SplitSeq(strings.ReplaceAll(text, "\n", ""), ",") {

@@ -9,13 +9,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestNewPassword: a replica takes the password over that receivers have by now.
+// TestNewPassword verifies that a replica picks up a changed replication password.
 func TestNewPassword(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p := promoted(t, family, false)
-		r := newSite(t, family, 2, p.creds)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		p := newPrimary(t, flavorKind, false)
+		r := newTestServer(t, flavorKind, 2, p.creds)
 		ctx := t.Context()
-		if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+		if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 			t.Fatal(err)
 		}
 		status := func() flavor.ReplicaStatus {
@@ -25,23 +25,23 @@ func TestNewPassword(t *testing.T) {
 			}
 			return r.fl.ParseReplicaStatus(res.Map(0))
 		}
-		until(t, "the receiver to be connected", func() bool { return *status().Receiver == "Yes" })
+		waitFor(t, "the receiver to be connected", func() bool { return *status().Receiver == "Yes" })
 		if err := p.db.Exec(ctx, "ALTER USER "+p.creds.Repl.User+" IDENTIFIED BY 'next'"); err != nil {
 			t.Fatal(err)
 		}
-		again := []string{"STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"}
-		if family == servers.MariaDB {
-			again = []string{"STOP SLAVE IO_THREAD", "START SLAVE IO_THREAD"}
+		restart := []string{"STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"}
+		if flavorKind == servers.MariaDB {
+			restart = []string{"STOP SLAVE IO_THREAD", "START SLAVE IO_THREAD"}
 		}
-		if err := r.db.Exec(ctx, again...); err != nil {
+		if err := r.db.Exec(ctx, restart...); err != nil {
 			t.Fatal(err)
 		}
-		until(t, "the source to refuse it", func() bool { return *status().LastIOErrno == 1045 })
+		waitFor(t, "the source to refuse it", func() bool { return *status().LastIOErrno == 1045 })
 		creds := p.creds
 		creds.Repl.Password = "next"
 		rp := repl.New(r.db, r.fl, creds, slog.New(slog.DiscardHandler))
-		until(t, "the receiver to be connected again", func() bool {
-			_, err := rp.Follow(ctx, p.source())
+		waitFor(t, "the receiver to be connected again", func() bool {
+			_, err := rp.ReplicateFrom(ctx, p.source())
 			return err == nil && *status().Receiver == "Yes"
 		})
 	})

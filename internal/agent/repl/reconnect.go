@@ -14,81 +14,79 @@ import (
 )
 
 const (
-	// knockFirst and knockMost bound the pause between two looks at a lost source, knockTime what one may take.
-	knockFirst, knockMost, knockTime = 20 * time.Millisecond, 160 * time.Millisecond, 300 * time.Millisecond
-	// knockFor is for how long a source is looked for after a status that says that it is lost; those come each 500 ms.
-	knockFor = 600 * time.Millisecond
-	// reconnectPause is the least time between two reconnections: servers themselves try as often.
-	reconnectPause = time.Second
-	// reconnectTime bounds one.
-	reconnectTime = 5 * time.Second
-	// hangTime is how long a receiver may get neither transactions nor heartbeats, of which two come each second; hangBeats as many are missing if they come less often.
-	hangTime, hangBeats = 1500 * time.Millisecond, 3
-	// hangFirst and hangMost bound the pause between two reconnections that have brought nothing: the source may be sending one very large event.
-	hangFirst, hangMost = 5 * time.Second, 5 * time.Minute
-	// startTime is what a receiver of MariaDB takes to hear that it is to stop again: what comes earlier it hears only after two seconds.
-	startTime = 100 * time.Millisecond
+	// minProbeDelay and maxProbeDelay bound the backoff between probes of a lost source. probeTimeout bounds one probe.
+	minProbeDelay, maxProbeDelay, probeTimeout = 20 * time.Millisecond, 160 * time.Millisecond, 300 * time.Millisecond
+	// probeWindow is how long a source is probed after a status reports it lost. Statuses arrive every 500 ms.
+	probeWindow = 600 * time.Millisecond
+	// minReconnectInterval is the minimum time between reconnects. It matches the server's own retry interval.
+	minReconnectInterval = time.Second
+	// reconnectTimeout bounds one reconnect.
+	reconnectTimeout = 5 * time.Second
+	// receiverIdleTimeout is how long a receiver may get neither transactions nor heartbeats, which normally arrive twice a second. With a longer heartbeat period, maxMissedHeartbeats periods apply instead.
+	receiverIdleTimeout, maxMissedHeartbeats = 1500 * time.Millisecond, 3
+	// minIdleBackoff and maxIdleBackoff bound the delay between reconnects that bring no progress. The source may be sending one very large event.
+	minIdleBackoff, maxIdleBackoff = 5 * time.Second, 5 * time.Minute
+	// receiverStartDelay is how long a MariaDB receiver needs after starting before it reacts to a stop request. An earlier request takes two seconds.
+	receiverStartDelay = 100 * time.Millisecond
 )
 
-// Operate runs an operation on the server when no other is under way, unless its receiver has to stay as it is.
+// Operate runs f as a serialized operation on the server. It skips f if the receiver must stay stopped.
 type Operate func(ctx context.Context, f func(context.Context, *Repl) error) error
 
-// Reconnector gets receivers to connect to a source that is back as soon as it is: by themselves they try once a second, and until one
-// is connected a primary that was started again can have no commit acknowledged. Make it with NewReconnector.
+// Reconnector reconnects the receiver as soon as its source is reachable again. A receiver retries only once a second by itself, and a restarted primary cannot complete commits until a semi-sync replica is connected. Create one with NewReconnector.
 //
-// One of MariaDB whose source has fallen silent connects anew without waiting for that. Before it stops it tells the source so, over another connection, which takes
-// a second if nobody answers; one that is only trying to connect stops at once, and whoever replaces the source has to stop it.
+// It also reconnects a MariaDB receiver whose source has gone silent, without waiting for the source. This speeds up a failover, which must stop the receiver. A connected receiver first notifies its source on a second connection, which takes a second if the source is down, while a receiver that is still connecting stops immediately.
 type Reconnector struct {
 	dba     credentials.Login
 	operate Operate
 	log     *slog.Logger
-	lost    chan source
+	lost    chan lostSource
 }
 
-// source is one that is lost, and may be back soon; silent says that the receiver has not noticed yet.
-type source struct {
+// lostSource is a source that is unreachable but may return soon. silent means that the receiver has not noticed the loss yet.
+type lostSource struct {
 	addr   string
 	silent bool
-	// received is what the receiver has got so far.
+	// received is the receiver's current position.
 	received string
 }
 
-// patience is with a source that stays silent.
-type patience struct {
+// idleBackoff spaces out reconnects to a source that stays silent.
+type idleBackoff struct {
 	received string
-	pause    time.Duration
+	delay    time.Duration
 	next     time.Time
 }
 
-// note takes down that a receiver which had got so much was connected anew for its source's silence, which is done again after next at the earliest.
-func (p *patience) note(received string, now time.Time) {
-	if received != p.received || p.pause == 0 {
-		p.pause = hangFirst
+// record records a reconnect at the given received position and schedules the next. The delay doubles while the position does not advance.
+func (p *idleBackoff) record(received string, now time.Time) {
+	if received != p.received || p.delay == 0 {
+		p.delay = minIdleBackoff
 	} else {
-		p.pause = min(2*p.pause, hangMost)
+		p.delay = min(2*p.delay, maxIdleBackoff)
 	}
-	p.received, p.next = received, now.Add(p.pause)
+	p.received, p.next = received, now.Add(p.delay)
 }
 
-// NewReconnector makes a Reconnector that does nothing before Run.
+// NewReconnector creates a Reconnector. It does nothing until Run is called.
 func NewReconnector(dba credentials.Login, operate Operate, log *slog.Logger) *Reconnector {
-	return &Reconnector{dba: dba, operate: operate, log: log, lost: make(chan source, 1)}
+	return &Reconnector{dba: dba, operate: operate, log: log, lost: make(chan lostSource, 1)}
 }
 
-// Note looks at what a server says of its replication; nil is nothing.
-func (c *Reconnector) Note(p *tabletv1.ReplicationStatus) {
-	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(hangTime, hangBeats*p.GetHeartbeatPeriod().AsDuration())
-	if p.GetHeld() || !silent && !waits(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) || p.SourceHost == nil || p.SourcePort == nil {
+// Observe checks a replication status for a lost or silent source. p may be nil.
+func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
+	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout, maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
+	if p.GetHeld() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) || p.SourceHost == nil || p.SourcePort == nil {
 		return
 	}
 	select {
-	case c.lost <- source{address(p.GetSourceHost(), p.GetSourcePort()), silent, p.GetReceived()}:
-	default: // it is being looked for
+	case c.lost <- lostSource{address(p.GetSourceHost(), p.GetSourcePort()), silent, p.GetReceived()}:
+	default: // already queued
 	}
 }
 
-// waits says whether a receiver has failed to reach its source and has not been turned away by it. One without an error is connecting.
-func waits(receiver string, errno uint32, text string) bool {
+// awaitingRetry reports whether a receiver is waiting to retry after a network failure. It returns false if the source rejected the receiver, or if no attempt has failed yet.
+func awaitingRetry(receiver string, errno uint32, text string) bool {
 	if receiver != "Connecting" {
 		return false
 	}
@@ -103,28 +101,28 @@ func address(host string, port uint32) string {
 	return net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10))
 }
 
-// Run looks for lost sources until ctx ends.
+// Run probes lost sources and reconnects the receiver until ctx is done.
 func (c *Reconnector) Run(ctx context.Context) {
-	var silence patience
+	var backoff idleBackoff
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case s := <-c.lost:
-			if s.silent && time.Now().Before(silence.next) || !s.silent && !c.found(ctx, s.addr) {
+			if s.silent && time.Now().Before(backoff.next) || !s.silent && !c.waitReachable(ctx, s.addr) {
 				continue
 			}
 			done, err := c.reconnect(ctx, s)
 			if err != nil && ctx.Err() == nil {
-				c.log.Warn("the receiver could not be connected anew; the server tries by itself", "source", s.addr, "error", err)
+				c.log.Warn("failed to reconnect the receiver; the server will retry by itself", "source", s.addr, "error", err)
 			}
 			if s.silent && done {
-				silence.note(s.received, time.Now())
+				backoff.record(s.received, time.Now())
 			}
 			if done || !s.silent {
-				_ = sleep(ctx, reconnectPause) // its end is looked at next
+				_ = sleep(ctx, minReconnectInterval) // the loop checks ctx next
 				select {
-				case <-c.lost: // that was before
+				case <-c.lost: // drop a report from before the reconnect
 				default:
 				}
 			}
@@ -132,26 +130,26 @@ func (c *Reconnector) Run(ctx context.Context) {
 	}
 }
 
-// found waits for a source to answer, for as long as knockFor.
-func (c *Reconnector) found(ctx context.Context, addr string) bool {
-	ctx, cancel := context.WithTimeout(ctx, knockFor)
+// waitReachable reports whether the source accepts a login within probeWindow.
+func (c *Reconnector) waitReachable(ctx context.Context, addr string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeWindow)
 	defer cancel()
-	for pause := knockFirst; ; pause = min(2*pause, knockMost) {
-		knock, cancel := context.WithTimeout(ctx, knockTime)
-		conn, err := client.Dial(knock, client.Config{Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: knockTime})
+	for delay := minProbeDelay; ; delay = min(2*delay, maxProbeDelay) {
+		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+		conn, err := client.Dial(probeCtx, client.Config{Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: probeTimeout})
 		cancel()
 		if err == nil {
-			_ = conn.Close() // it has answered
+			_ = conn.Close() // only the login matters
 			return true
 		}
-		if sleep(ctx, pause) != nil {
+		if sleep(ctx, delay) != nil {
 			return false
 		}
 	}
 }
 
-func (c *Reconnector) reconnect(ctx context.Context, s source) (done bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, reconnectTime)
+func (c *Reconnector) reconnect(ctx context.Context, s lostSource) (done bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reconnectTimeout)
 	defer cancel()
 	err = c.operate(ctx, func(ctx context.Context, r *Repl) (err error) {
 		done, err = r.Reconnect(ctx, s.addr, s.silent)
@@ -163,14 +161,13 @@ func (c *Reconnector) reconnect(ctx context.Context, s source) (done bool, err e
 	return done, err
 }
 
-// Reconnect connects a receiver anew that waits to try its source at an address again, or, with silent, one of MariaDB that gets nothing. It is left
-// alone if that could lose what it has received and not applied.
+// Reconnect restarts a receiver that is waiting to retry the source at addr. If silent is true, it instead restarts a connected MariaDB receiver that gets no data. It does nothing if a restart could lose unapplied transactions.
 func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed bool, err error) {
 	rs, configured, err := r.status(ctx)
-	if err != nil || !configured || !r.idle(rs) || address(text(rs.SourceHost), num(rs.SourcePort)) != addr {
+	if err != nil || !configured || !r.canReconnect(rs) || address(text(rs.SourceHost), num(rs.SourcePort)) != addr {
 		return false, err
 	}
-	due := waits(text(rs.Receiver), num(rs.LastIOErrno), text(rs.LastIOError))
+	due := awaitingRetry(text(rs.Receiver), num(rs.LastIOErrno), text(rs.LastIOError))
 	if silent {
 		due = r.fl.IsMariaDB() && text(rs.Receiver) == "Yes"
 	}
@@ -180,5 +177,5 @@ func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed
 	if err := r.reconnect(ctx); err != nil || !silent {
 		return true, err
 	}
-	return true, sleep(ctx, startTime)
+	return true, sleep(ctx, receiverStartDelay)
 }

@@ -15,54 +15,51 @@ import (
 )
 
 const (
-	// fenceTime bounds the fence of a healthy primary, which takes milliseconds.
-	fenceTime = 10 * time.Second
-	// applyTurn is how long Prepare waits for the applier.
-	applyTurn = 2 * time.Second
+	// fenceTimeout bounds the fence of a healthy primary, which takes milliseconds.
+	fenceTimeout = 10 * time.Second
+	// tryQuiesceTimeout is how long TryQuiesce waits for the applier.
+	tryQuiesceTimeout = 2 * time.Second
 )
 
-// Reign is what a primary needs to know of its reign.
-type Reign struct {
+// Promotion holds the parameters of a primary term.
+type Promotion struct {
 	Term  uint64
 	Alias string
-	// Database is the keyspace's; it is made if it is not there.
+	// Database is the keyspace's database. It is created if it is missing.
 	Database string
-	// SemiSync says whether commits wait for an acknowledgement. Where they need none the server may reign without what it has lost: nobody
-	// else may ever have it.
+	// SemiSync is true if commits must wait for an ACK. Without semi-sync, a server may be promoted although it lost relay log transactions, because no other server is guaranteed to have them.
 	SemiSync bool
 }
 
-// Demoted is what a primary leaves behind.
-type Demoted struct {
+// DemoteResult is the final state of a demoted primary.
+type DemoteResult struct {
 	// Position is final as long as PreparedXA is zero.
 	Position   string
 	PreparedXA int
-	// IdleSessions are ids of applications' sessions that were seen idle when the server already was read-only: what was sent on one
-	// of them, and not answered before it was cut off, has changed nothing. None of a server that was closed before.
+	// IdleSessions lists the connection IDs of application sessions that were seen idle after the server became read-only. A statement sent on one of them that got no response before the disconnect changed nothing. The list is empty if the server was already read-only.
 	IdleSessions []uint32
 }
 
-// Reigns says whether the server already is the open primary of a term. One that has not forgotten its source yet is, if it
-// receives nothing.
-func (r *Repl) Reigns(ctx context.Context, term uint64) (bool, error) {
+// IsPrimary reports whether the server is already the writable primary of term. A source may still be configured, provided that the receiver is stopped.
+func (r *Repl) IsPrimary(ctx context.Context, term uint64) (bool, error) {
 	st, err := r.state(ctx)
 	if err != nil {
 		return false, err
 	}
-	if st.ReadOnly == nil || *st.ReadOnly || is(st.OfflineMode) {
+	if st.ReadOnly == nil || *st.ReadOnly || isTrue(st.OfflineMode) {
 		return false, nil
 	}
 	if rs, configured, err := r.status(ctx); err != nil || configured && text(rs.Receiver) != "No" {
 		return false, err
 	}
-	reign, err := r.lastReign(ctx)
-	return reign == term, err
+	last, err := r.lastTermMarker(ctx)
+	return last == term, err
 }
 
-func (r *Repl) lastReign(ctx context.Context) (uint64, error) {
+func (r *Repl) lastTermMarker(ctx context.Context) (uint64, error) {
 	res, err := r.db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".reign")
 	if err != nil {
-		return 0, fmt.Errorf("read the last reign: %w", err)
+		return 0, fmt.Errorf("read the last term marker: %w", err)
 	}
 	v := res.Text(0, 0)
 	if v == "" {
@@ -70,54 +67,51 @@ func (r *Repl) lastReign(ctx context.Context) (uint64, error) {
 	}
 	term, err := strconv.ParseUint(v, 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("read the last reign: %w", err)
+		return 0, fmt.Errorf("parse the last term marker: %w", err)
 	}
 	return term, nil
 }
 
-// Promote makes the server a primary of the reign that is still closed to applications: it stops the receiver, applies all
-// that was received, and writes the reign as its first transaction. From then on commits wait for an acknowledgement if they
-// must. What it has done is not done again, so it may be repeated. The source is left for ForgetSource, which nobody waits for.
+// Promote makes the server the primary of a term but leaves it fenced. It stops the receiver, applies the relay log and writes the term marker as the term's first transaction. It then enables semi-sync if requested. It is idempotent. The source stays configured until ResetSource, which is not on the critical path.
 //
-// The reign itself is written before commits wait, because there may be no replica yet that follows; nothing but the reign and an empty
-// database can be lost by that.
-func (r *Repl) Promote(ctx context.Context, reign Reign) (position string, err error) {
-	last, err := r.lastReign(ctx)
+// The marker is written before semi-sync is enabled, because no replica may be connected yet. Only the marker and an empty database can be lost that way.
+func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position string, err error) {
+	last, err := r.lastTermMarker(ctx)
 	if err != nil {
 		return "", err
 	}
-	if last > reign.Term {
-		return "", fmt.Errorf("the server has seen the reign of term %d, so it cannot be promoted for term %d: %w", last, reign.Term, ErrRefused)
+	if last > promotion.Term {
+		return "", fmt.Errorf("the server has already seen term %d, so it cannot be promoted in term %d: %w", last, promotion.Term, ErrRefused)
 	}
 	if _, err := r.quiesce(ctx, nil); err != nil {
 		return "", err
 	}
-	if err := r.blank(ctx, reign.Term); err != nil {
+	if err := r.checkHasData(ctx, promotion.Term); err != nil {
 		return "", err
 	}
-	if reign.SemiSync || r.emptied() {
-		if err := r.paid(ctx); err != nil {
+	if promotion.SemiSync || r.dataLost() {
+		if err := r.checkRequiredPosition(ctx); err != nil {
 			return "", err
 		}
 	}
-	now, err := r.sides(ctx)
+	semiSync, err := r.readSemiSyncState(ctx)
 	if err != nil {
 		return "", err
 	}
-	if last < reign.Term {
-		if now, err = r.letReignPass(ctx, now); err != nil {
+	if last < promotion.Term {
+		if semiSync, err = r.disableSemiSyncForMarker(ctx, semiSync); err != nil {
 			return "", err
 		}
-		if err := r.writeReign(ctx, reign); err != nil {
-			return "", err
-		}
-	}
-	if reign.SemiSync && !is(now.SourceEnabled) {
-		if err := r.awaitAcker(ctx, now.family); err != nil {
+		if err := r.writeTermMarker(ctx, promotion); err != nil {
 			return "", err
 		}
 	}
-	if _, err := r.turn(ctx, now, reign.SemiSync, false); err != nil {
+	if promotion.SemiSync && !isTrue(semiSync.SourceEnabled) {
+		if err := r.awaitAcker(ctx, semiSync.plugin); err != nil {
+			return "", err
+		}
+	}
+	if _, err := r.applySemiSync(ctx, semiSync, promotion.SemiSync, false); err != nil {
 		return "", err
 	}
 	st, err := r.state(ctx)
@@ -127,48 +121,47 @@ func (r *Repl) Promote(ctx context.Context, reign Reign) (position string, err e
 	return text(st.Executed), nil
 }
 
-// letReignPass turns semi-sync off for the reign's own transaction, but not on a server that is open: that is the primary, whose mark
-// of the reign somebody deleted, and its clients are not to be told OK too soon. It returns the sides as they are then.
-func (r *Repl) letReignPass(ctx context.Context, now sides) (sides, error) {
-	if !is(now.SourceEnabled) {
-		return now, nil
+// disableSemiSyncForMarker disables semi-sync so that the term marker can commit, and returns the new settings. It leaves a writable server unchanged. That is a primary whose marker was deleted, and its clients' commits must not succeed without an ACK.
+func (r *Repl) disableSemiSyncForMarker(ctx context.Context, semiSync semiSyncState) (semiSyncState, error) {
+	if !isTrue(semiSync.SourceEnabled) {
+		return semiSync, nil
 	}
 	st, err := r.state(ctx)
-	if err != nil || !closed(st) {
-		return now, err
+	if err != nil || !isReadOnly(st) {
+		return semiSync, err
 	}
-	if _, err := r.turn(ctx, now, false, false); err != nil {
-		return now, err
+	if _, err := r.applySemiSync(ctx, semiSync, false, false); err != nil {
+		return semiSync, err
 	}
-	return r.sides(ctx)
+	return r.readSemiSyncState(ctx)
 }
 
-// Quiesce lets a server that is closed, and is to be promoted, receive nothing more and apply all that it has received.
-func (r *Repl) Quiesce(ctx context.Context) error { return r.quiesceClosed(ctx, nil) }
+// Quiesce stops the receiver of a read-only promotion candidate and waits until its relay log is applied.
+func (r *Repl) Quiesce(ctx context.Context) error { return r.quiesceIfReadOnly(ctx, nil) }
 
-// Prepare is Quiesce for who asks again and again: it fails with ErrTimeout if the applier needs more than two seconds. That may be held up
-// for hours, and meanwhile other operations must get their turn, such as the demotion that lets another server reign.
-func (r *Repl) Prepare(ctx context.Context) error { return r.quiesceClosed(ctx, time.After(applyTurn)) }
+// TryQuiesce is like Quiesce but returns ErrTimeout if the applier needs more than two seconds. The caller retries. An applier can be blocked for hours, and other operations, such as a demotion in favor of another server, must be able to run in between.
+func (r *Repl) TryQuiesce(ctx context.Context) error {
+	return r.quiesceIfReadOnly(ctx, time.After(tryQuiesceTimeout))
+}
 
-func (r *Repl) quiesceClosed(ctx context.Context, enough <-chan time.Time) error {
+func (r *Repl) quiesceIfReadOnly(ctx context.Context, timeout <-chan time.Time) error {
 	st, err := r.state(ctx)
-	if err != nil || !closed(st) {
+	if err != nil || !isReadOnly(st) {
 		return err
 	}
-	_, err = r.quiesce(ctx, enough)
+	_, err = r.quiesce(ctx, timeout)
 	return err
 }
 
-func (r *Repl) quiesce(ctx context.Context, enough <-chan time.Time) (configured bool, err error) {
+func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configured bool, err error) {
 	rs, configured, err := r.status(ctx)
 	if err != nil || !configured {
 		return configured, err
 	}
-	if had, _ := r.owed(); had != "" && r.discards(rs) {
-		return true, fmt.Errorf("the applier has stopped, and MariaDB throws away what was received and not applied when it is started alone: received %s, applied %s. "+
-			"Let a tablet reign that has it (pelorus reparent emergency), or lose it (pelorus tablet start --lose-received): %w", text(rs.Received), text(rs.Applied), ErrRefused)
+	if stored, _ := r.requiredPosition(); stored != "" && r.startDiscardsRelayLog(rs) {
+		return true, fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard the relay log (received %s, applied %s); promote a tablet that has these transactions with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", text(rs.Received), text(rs.Applied), ErrRefused)
 	}
-	if err := r.resume(ctx, rs); err != nil { // before the receiver stops: see there
+	if err := r.resumeApplier(ctx, rs); err != nil { // must precede stopping the receiver
 		return true, err
 	}
 	if text(rs.Receiver) != "No" {
@@ -176,187 +169,176 @@ func (r *Repl) quiesce(ctx context.Context, enough <-chan time.Time) (configured
 			return true, fmt.Errorf("stop the receiver: %w", err)
 		}
 	}
-	if err := r.waitApplied(ctx, enough); err != nil {
-		return true, fmt.Errorf("apply what was received before the promotion: %w", err)
+	if err := r.waitApplied(ctx, timeout); err != nil {
+		return true, fmt.Errorf("apply the relay log before the promotion: %w", err)
 	}
 	return true, nil
 }
 
-// resume starts an applier that has stopped for no reason that lasts. One of MariaDB loses what was received if the receiver does not run.
-func (r *Repl) resume(ctx context.Context, rs flavor.ReplicaStatus) error {
+// resumeApplier starts an applier that stopped without an error or with a transient one. On MariaDB this discards the relay log unless the receiver is running.
+func (r *Repl) resumeApplier(ctx context.Context, rs flavor.ReplicaStatus) error {
 	failure := flavor.ApplierFailure(num(rs.LastSQLErrno))
-	if text(rs.Applier) != "No" || failure != flavor.NoFailure && failure != flavor.Passing {
+	if text(rs.Applier) != "No" || failure != flavor.NoFailure && failure != flavor.Transient {
 		return nil
 	}
 	return wrap("start the applier", r.db.Exec(ctx, r.fl.StartApplier()))
 }
 
-// ForgetSource makes a promoted server one without a source. It takes longer than the rest of a promotion, so it is done when the
-// server is open.
-func (r *Repl) ForgetSource(ctx context.Context) error {
+// ResetSource removes the replication source from a promoted server. It takes longer than the rest of a promotion, so it runs after writes are enabled.
+func (r *Repl) ResetSource(ctx context.Context) error {
 	configured, err := r.quiesce(ctx, nil)
 	if err == nil {
-		err = r.owe("") // who reigns lacks nothing that counts
+		err = r.setRequiredPosition("") // a primary has no required position
 	}
 	if err != nil || !configured {
 		return err
 	}
-	if err = r.stopApplied(ctx); err == nil {
-		err = r.db.Exec(ctx, r.fl.ForgetSource())
+	if err = r.stopAfterApply(ctx); err == nil {
+		err = r.db.Exec(ctx, r.fl.ResetReplica())
 	}
-	return wrap("forget the source", err)
+	return wrap("reset the replication source", err)
 }
 
-// writeReign writes as the administrator, to whom a read-only server is open once MySQL's stricter lock is off.
-func (r *Repl) writeReign(ctx context.Context, reign Reign) error {
-	there, err := r.db.Query(ctx, "SELECT 1 FROM information_schema.schemata WHERE schema_name = "+value.String(reign.Database))
+// writeTermMarker inserts the term's row into the sidecar database and creates the keyspace's database if necessary. The DBA account can write to a read-only server once super_read_only is off.
+func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
+	existing, err := r.db.Query(ctx, "SELECT 1 FROM information_schema.schemata WHERE schema_name = "+value.String(promotion.Database))
 	if err != nil {
-		return fmt.Errorf("look for the keyspace's database: %w", err)
+		return fmt.Errorf("check for the keyspace's database: %w", err)
 	}
-	var do []string
+	var statements []string
 	if r.fl.Has(flavor.SuperReadOnly) {
-		do = append(do, "SET GLOBAL super_read_only=OFF")
+		statements = append(statements, "SET GLOBAL super_read_only=OFF")
 	}
-	do = append(do, fmt.Sprintf("REPLACE INTO %s.reign (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
-		flavor.Sidecar, reign.Term, value.String(reign.Alias)))
-	if err := r.db.Exec(ctx, do...); err != nil {
-		return fmt.Errorf("write the reign: %w", err)
+	statements = append(statements, fmt.Sprintf("REPLACE INTO %s.reign (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
+		flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
+	if err := r.db.Exec(ctx, statements...); err != nil {
+		return fmt.Errorf("write the term marker: %w", err)
 	}
-	if len(there.Rows) > 0 {
+	if len(existing.Rows) > 0 {
 		return nil
 	}
-	if err := r.db.Exec(ctx, "CREATE DATABASE "+value.Ident(reign.Database)+" DEFAULT CHARACTER SET utf8mb4"); err != nil {
-		return fmt.Errorf("make the keyspace's database: %w", err)
+	if err := r.db.Exec(ctx, "CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4"); err != nil {
+		return fmt.Errorf("create the keyspace's database: %w", err)
 	}
 	return nil
 }
 
-// Open lets applications in to a server that was promoted.
-func (r *Repl) Open(ctx context.Context) error {
-	if err := r.db.Exec(ctx, r.fl.Open()...); err != nil {
-		return fmt.Errorf("open the server: %w", err)
+// EnableWrites unfences a promoted server, so that applications can write to it.
+func (r *Repl) EnableWrites(ctx context.Context) error {
+	if err := r.db.Exec(ctx, r.fl.Unfence()...); err != nil {
+		return fmt.Errorf("enable writes: %w", err)
 	}
-	r.noteComplete()
+	r.markServerIDVerified()
 	return nil
 }
 
-// CutClients ends the sessions of applications. On MySQL they cannot come back before Open or Follow.
-func (r *Repl) CutClients(ctx context.Context) error {
-	if err := r.db.Exec(ctx, r.fl.CutClients(r.apps)...); err != nil {
-		return fmt.Errorf("cut off clients: %w", err)
+// DisconnectClients ends all application sessions. On MySQL, clients cannot reconnect until EnableWrites or ReplicateFrom is called.
+func (r *Repl) DisconnectClients(ctx context.Context) error {
+	if err := r.db.Exec(ctx, r.fl.DisconnectClients(r.apps)...); err != nil {
+		return fmt.Errorf("disconnect clients: %w", err)
 	}
 	return nil
 }
 
-// CutForStop ends the sessions of applications before the server is stopped. One of MariaDB lets them in again, and may tell OK for a commit that
-// nobody has acknowledged when it is told to end: so it is made read-only too.
-func (r *Repl) CutForStop(ctx context.Context) error {
+// PrepareShutdown ends all application sessions before the server is stopped. MariaDB lets clients reconnect, and during shutdown may report success for commits without an ACK, so it is also made read-only.
+func (r *Repl) PrepareShutdown(ctx context.Context) error {
 	if !r.fl.IsMariaDB() {
-		return r.CutClients(ctx)
+		return r.DisconnectClients(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, fenceTime/2)
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout/2)
 	defer cancel()
 	return r.Fence(ctx)
 }
 
-// Fence makes an open server read-only, whatever it takes: applications are cut off first, and if commits that nobody
-// acknowledges are in the way, they are let go after that. No client is told OK for them, but their rows are then
-// visible here and may be nowhere else.
+// Fence forces a writable server to become read-only. It disconnects applications first. If commits that wait for a semi-sync ACK block read_only, it then unblocks them. No client sees those commits succeed, but their rows become visible here and may exist nowhere else.
 func (r *Repl) Fence(ctx context.Context) error {
 	st, err := r.state(ctx)
-	if err != nil || closed(st) {
+	if err != nil || isReadOnly(st) {
 		return err
 	}
 	return r.fence(ctx, true)
 }
 
-// Cut ends a reign that can't be proven any more: applications are cut off, and the server is read-only if nothing holds that
-// up until ctx ends. Commits that nobody acknowledges stay in the way, and their clients are never told OK: as long as the
-// reign may be proven again, an acknowledgement may still come. It works beside any other operation, and on connections of
-// its own, which db makes.
-func (r *Repl) Cut(ctx context.Context, db *dba.DB) error {
+// FenceOnLeaseLoss fences a primary whose leadership can no longer be confirmed. It disconnects applications and tries to set read_only until ctx is done. Commits that wait for an ACK stay blocked, because the lease may be regained and the ACK may still arrive. Their clients never see success. It uses connections from db and may run concurrently with other operations.
+func (r *Repl) FenceOnLeaseLoss(ctx context.Context, db *dba.DB) error {
 	own := &Repl{db: db, fl: r.fl, apps: r.apps, log: r.log}
 	st, err := own.state(ctx)
-	if err == nil && closed(st) && (r.fl.IsMariaDB() || is(st.OfflineMode)) {
+	if err == nil && isReadOnly(st) && (r.fl.IsMariaDB() || isTrue(st.OfflineMode)) {
 		return nil
 	}
 	return own.fence(ctx, false)
 }
 
-// Demote ends a reign: applications that have a transaction open get the drain time to finish it, then all are cut off and
-// the server is read-only. If commits wait for an acknowledgement that does not come, it fails with ErrTimeout, and
-// the server is left without clients, but not read-only.
+// Demote ends a primary term. Open application transactions get the drain time to finish. Then the server is made read-only and all clients are disconnected. If commits are blocked waiting for an ACK, it returns ErrTimeout and leaves the server without clients but not read-only.
 //
-// The position has with it what the server was to apply before it opened, whether it still has that or has lost it: it may be the only one
-// that has acknowledged it.
-func (r *Repl) Demote(ctx context.Context, drain time.Duration) (Demoted, error) {
-	var out Demoted
+// The returned position includes the transactions that the server had to apply before becoming writable, even if it has lost them. It may be the only replica that acknowledged them.
+func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, error) {
+	var out DemoteResult
 	st, err := r.state(ctx)
 	if err != nil {
 		return out, err
 	}
-	open := !closed(st)
+	open := !isReadOnly(st)
 	if open {
-		wait := gentleTime
+		wait := writeGracePeriod
 		if drain > 0 {
-			wait = patientTime
+			wait = plannedWriteGracePeriod
 			if err := r.drain(ctx, drain); err != nil {
 				return out, err
 			}
 		}
-		bounded, cancel := context.WithTimeout(ctx, fenceTime)
+		bounded, cancel := context.WithTimeout(ctx, fenceTimeout)
 		defer cancel()
-		if out.IdleSessions, err = r.fenceGently(bounded, wait); err != nil {
+		if out.IdleSessions, err = r.fenceGracefully(bounded, wait); err != nil {
 			return out, err
 		}
-	} else if err := r.CutClients(ctx); err != nil { // whoever closed it may have died before
+	} else if err := r.DisconnectClients(ctx); err != nil { // an earlier fence may have been interrupted before this step
 		return out, err
 	}
 	xa, err := r.db.Query(ctx, r.fl.PreparedXAQuery())
 	if err != nil {
-		return out, fmt.Errorf("look for prepared transactions: %w", err)
+		return out, fmt.Errorf("list prepared XA transactions: %w", err)
 	}
 	if st, err = r.state(ctx); err != nil {
 		return out, err
 	}
 	if st.Executed == nil {
-		return out, errors.New("the server does not say its position")
+		return out, errors.New("the server does not report its GTID position")
 	}
-	out.Position, out.PreparedXA = r.owing(*st.Executed), len(xa.Rows)
-	if !open { // one that has opened had applied all, and writes are being held
+	out.Position, out.PreparedXA = r.withRequiredPosition(*st.Executed), len(xa.Rows)
+	if !open { // a writable server has applied everything, and buffered writes are waiting
 		out.Position, err = r.withReceived(ctx, out.Position)
 	}
 	return out, err
 }
 
-// withReceived adds to a position what the server has received as a replica.
+// withReceived returns the union of position and the transactions that the server received as a replica.
 func (r *Repl) withReceived(ctx context.Context, position string) (string, error) {
-	has, err := r.progress(ctx)
-	if errors.Is(err, ErrRefused) { // it has several sources, so it was not chosen for what it has received
+	progress, err := r.progress(ctx)
+	if errors.Is(err, ErrRefused) { // it has several sources, so it was not elected for its received position
 		return position, nil
 	}
 	if err != nil {
 		return "", err
 	}
-	if has.Received == nil {
-		if r.fl.Has(flavor.KeepsReceived) {
-			return "", errors.New("the server does not say what it has received")
+	if progress.Received == nil {
+		if r.fl.Has(flavor.KeepsRelayLog) {
+			return "", errors.New("the server does not report its received position")
 		}
-		return position, nil // it was restarted: what it had is owed
+		return position, nil // restarted: the required position covers it
 	}
-	own, err := gtid.Parse(r.fl.Family(), position)
-	received, cause := gtid.Parse(r.fl.Family(), *has.Received)
+	own, err := gtid.Parse(r.fl.Kind(), position)
+	received, cause := gtid.Parse(r.fl.Kind(), *progress.Received)
 	if err = errors.Join(err, cause); err == nil {
 		own, err = own.Union(received)
 	}
 	if err != nil {
-		return "", fmt.Errorf("add what was received to the position: %w", err)
+		return "", fmt.Errorf("merge the received position: %w", err)
 	}
 	return own.String(), nil
 }
 
-// drain waits until the transactions of applications that are open now have ended, or the time is over: then they are cut off all the
-// same. It does not wait for those that begin meanwhile, of which a busy server always has some.
+// drain waits up to limit for the currently open application transactions to end. A timeout is not an error. It ignores transactions that start later, because a busy server always has some.
 func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -365,7 +347,7 @@ func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 	for {
 		res, err := r.db.Query(ctx, query)
 		if err != nil && ctx.Err() == nil {
-			return fmt.Errorf("look for open transactions: %w", err)
+			return fmt.Errorf("list open transactions: %w", err)
 		}
 		if err != nil {
 			return nil
@@ -377,31 +359,29 @@ func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 				still[session] = now
 			}
 		}
-		if open = still; len(open) == 0 || sleep(ctx, listTime) != nil {
+		if open = still; len(open) == 0 || sleep(ctx, trxPollInterval) != nil {
 			return nil
 		}
 	}
 }
 
-// listTime is the pause between two looks at InnoDB's transactions: both families make a new list only when nobody has asked for
-// one for 100 ms, so who asks more often never sees a transaction end.
-const listTime = 110 * time.Millisecond
+// trxPollInterval is the interval between reads of information_schema.innodb_trx. Both flavors refresh that table only after 100 ms without a read, so faster polling would never see a transaction end.
+const trxPollInterval = 110 * time.Millisecond
 
 // openTrx is the transaction that a session has open.
 type openTrx struct{ started, id string }
 
-// same says whether a session still has the same transaction open. One that has not written yet has no number of its own: 0, or one
-// that is made of an address.
+// same reports whether a session still has the same transaction open. A transaction that has not written yet has no real ID: it shows 0 or a value derived from a memory address.
 func (t openTrx) same(now openTrx) bool {
-	const shortest = 15 // digits of an address; transactions are counted from 1
-	return t.started == now.started && (t.id == now.id || t.id == "0" || len(t.id) >= shortest)
+	const minAddressDigits = 15 // real transaction IDs count up from 1
+	return t.started == now.started && (t.id == now.id || t.id == "0" || len(t.id) >= minAddressDigits)
 }
 
-// fence closes the server. With release, commits that wait for an acknowledgement are let go if they are in the way.
-func (r *Repl) fence(ctx context.Context, release bool) error {
+// fence fences the server. If unblockWaiters is true, it releases commits that block the fence while waiting for an ACK.
+func (r *Repl) fence(ctx context.Context, unblockWaiters bool) error {
 	server := fence.Server{Flavor: r.fl, Apps: r.apps, Session: r.session}
-	if release {
-		server.Release = r.release
+	if unblockWaiters {
+		server.Release = r.unblockSemiSyncWaiters
 	}
 	err := server.Fence(ctx)
 	if errors.Is(err, fence.ErrBlocked) {
@@ -410,19 +390,19 @@ func (r *Repl) fence(ctx context.Context, release bool) error {
 	return err
 }
 
-// session runs f on a session of its own.
+// session runs f on a dedicated connection.
 func (r *Repl) session(ctx context.Context, f func(fence.Conn) error) error {
-	return r.db.Session(ctx, func(c *dba.Conn) error { return f(administrator{c}) })
+	return r.db.Session(ctx, func(c *dba.Conn) error { return f(fenceConn{c}) })
 }
 
-// administrator is a session as package fence wants it.
-type administrator struct{ *dba.Conn }
+// fenceConn adapts a DBA connection to fence.Conn.
+type fenceConn struct{ *dba.Conn }
 
-// mostSessions bounds a list of sessions.
-const mostSessions = 100_000
+// maxSessions bounds a list of sessions.
+const maxSessions = 100_000
 
-func (a administrator) States(ctx context.Context, query string) (map[string]string, error) {
-	res, err := a.Query(ctx, query, mostSessions)
+func (a fenceConn) States(ctx context.Context, query string) (map[string]string, error) {
+	res, err := a.Query(ctx, query, maxSessions)
 	if err != nil {
 		return nil, err
 	}
@@ -433,14 +413,14 @@ func (a administrator) States(ctx context.Context, query string) (map[string]str
 	return out, nil
 }
 
-// release lets commits go that wait for an acknowledgement, whose clients were cut off.
-func (r *Repl) release(ctx context.Context, c fence.Conn) error {
-	family, st, err := r.semiSync(ctx)
-	if err != nil || family == nil || !is(st.SourceEnabled) {
-		return nil // something else is in the way, or cannot be found out: the fence goes on waiting
+// unblockSemiSyncWaiters disables semi-sync to release the commits that wait for an ACK. Their clients must already be disconnected.
+func (r *Repl) unblockSemiSyncWaiters(ctx context.Context, c fence.Conn) error {
+	plugin, st, err := r.semiSync(ctx)
+	if err != nil || plugin == nil || !isTrue(st.SourceEnabled) {
+		return nil // the cause is different or unknown; the fence keeps waiting
 	}
-	r.log.Warn("commits_released", "reason", "the server must be read-only and nobody acknowledges them; their clients were cut off")
-	return c.Exec(ctx, family.DisableSource()...)
+	r.log.Warn("commits_released", "reason", "commits without a semi-sync ACK were blocking read_only; their clients were disconnected")
+	return c.Exec(ctx, plugin.DisableSource()...)
 }
 
 func wrap(doing string, err error) error {
@@ -450,13 +430,13 @@ func wrap(doing string, err error) error {
 	return nil
 }
 
-// WaitPosition waits until the server has applied a position. It returns where the server is.
+// WaitPosition waits until the server has applied a position. It also returns the server's current position.
 func (r *Repl) WaitPosition(ctx context.Context, position string, timeout time.Duration) (reached bool, at string, err error) {
-	want, err := gtid.Parse(r.fl.Family(), position)
+	want, err := gtid.Parse(r.fl.Kind(), position)
 	if err != nil {
 		return false, "", fmt.Errorf("wait for a position: %w: %w", ErrInvalid, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, max(timeout, poll)+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, max(timeout, pollInterval)+time.Second)
 	defer cancel()
 	waits := !r.fl.IsMariaDB()
 	if !waits {
@@ -467,18 +447,18 @@ func (r *Repl) WaitPosition(ctx context.Context, position string, timeout time.D
 	if waits {
 		res, err := r.db.Query(ctx, r.fl.WaitPosition(position, timeout))
 		if err == nil {
-			_, err = r.fl.Waited(res.Text(0, 0))
+			_, err = r.fl.ParseWaitResult(res.Text(0, 0))
 		}
 		if err != nil {
 			return false, "", fmt.Errorf("wait for position %s: %w", position, err)
 		}
 	}
-	// The server's own answer is no proof on MariaDB, which looks at numbers only; so the position is compared in full.
+	// MariaDB's wait function compares only sequence numbers, so compare the full positions.
 	st, err := r.state(ctx)
 	if err != nil {
 		return false, "", err
 	}
-	have, err := gtid.Parse(r.fl.Family(), text(st.Executed))
+	have, err := gtid.Parse(r.fl.Kind(), text(st.Executed))
 	if err != nil {
 		return false, "", fmt.Errorf("read the server's position: %w", err)
 	}
@@ -489,7 +469,7 @@ func (r *Repl) WaitPosition(ctx context.Context, position string, timeout time.D
 		if !r.fl.IsMariaDB() {
 			return false, text(st.Executed), nil
 		}
-		return false, text(st.Executed), fmt.Errorf("the server at %s has another history than %s: %w", text(st.Executed), position, ErrRefused)
+		return false, text(st.Executed), fmt.Errorf("the server's position %s has diverged from %s: %w", text(st.Executed), position, ErrRefused)
 	}
 	return false, text(st.Executed), nil
 }

@@ -1,10 +1,6 @@
-// Package repl gives a server its place in replication: replica of another, or primary. Each operation is idempotent, says
-// what it waits for and is bounded by its context, and keeps to the order that loses no acknowledged transaction on
-// either family.
+// Package repl configures a server as a primary or a replica. Each operation is idempotent and bounded by its context. Steps are ordered so that no acknowledged transaction is lost on either flavor.
 //
-// It does not know the topology and decides nothing about who reigns. It never stops an applier that has received
-// transactions left to apply without waiting for it first, and it never answers a client that waits for an
-// acknowledgement: clients are cut off before such commits are released.
+// The package does not read the topology or choose the primary. It never stops an applier without first waiting for it to apply the relay log. It never lets a commit succeed without its semi-sync ACK: clients are disconnected before such commits are unblocked.
 package repl
 
 import (
@@ -25,33 +21,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// Errors by which callers decide.
+// Errors that callers can test with errors.Is.
 var (
-	// ErrTimeout says that the server did not get there in time; nothing was undone unless the error says so.
+	// ErrTimeout means that the server did not reach the requested state in time. Nothing was rolled back unless the error states otherwise.
 	ErrTimeout = errors.New("timed out")
-	// ErrRefused says that the server's state does not allow the operation.
+	// ErrRefused means that the server's state does not allow the operation.
 	ErrRefused = errors.New("refused")
-	// ErrInvalid says that the request makes no sense to the server.
+	// ErrInvalid means that the request is malformed.
 	ErrInvalid = errors.New("invalid")
 )
 
 const (
-	// poll is the pause between two looks at a server that is getting there. A look takes under half a millisecond, and applications
-	// may be waiting.
-	poll = 5 * time.Millisecond
-	// applyTime is how long a change of source waits for the applier; what it has not applied by then it fetches again.
-	applyTime = 10 * time.Second
-	// historyTime is how long a new source may take until it has all that the server has.
-	historyTime = 5 * time.Second
-	// lookTime is how long a question to another server takes at most, as a rule.
-	lookTime = 500 * time.Millisecond
-	// lookFirst and lookMost bound the pause between two such questions: commits may wait for the acknowledgement of a replica that
-	// is only a moment too early, but a server that cannot join must not burden the primary.
-	lookFirst = 10 * time.Millisecond
-	lookMost  = 250 * time.Millisecond
-	// kickInterval is the least pause between two attempts to start a replication thread that stops with an error.
-	kickInterval = 10 * time.Second
-	// errAccessDenied is the servers' error for a wrong account or password.
+	// pollInterval is the delay between checks while waiting for a state change. It is short because applications may be waiting and a check takes under 0.5 ms.
+	pollInterval = 5 * time.Millisecond
+	// applyTimeout is how long a source change waits for the applier. Transactions not applied by then are fetched again.
+	applyTimeout = 10 * time.Second
+	// historyCheckTimeout is how long a new source gets to catch up with this server.
+	historyCheckTimeout = 5 * time.Second
+	// remoteQueryBudget is the time normally allowed for one query to another server.
+	remoteQueryBudget = 500 * time.Millisecond
+	// minSourcePollDelay and maxSourcePollDelay bound the backoff between such queries. It starts short because commits may be waiting for this replica's ACK. It grows so that a diverged server does not load the primary.
+	minSourcePollDelay = 10 * time.Millisecond
+	maxSourcePollDelay = 250 * time.Millisecond
+	// threadRetryInterval is the minimum time between attempts to restart a failed replication thread.
+	threadRetryInterval = 10 * time.Second
+	// errAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
 	errAccessDenied = 1045
 )
 
@@ -59,92 +53,88 @@ const (
 type Source struct {
 	Host string
 	Port uint32
-	// Term is that of the reign in which it is followed.
+	// Term is the primary term in which this source applies.
 	Term uint64
-	// Acks says whether this replica acknowledges commits.
+	// Acks is true if this replica sends semi-sync ACKs.
 	Acks bool
 	// HoldReceiver leaves a stopped receiver stopped.
 	HoldReceiver bool
-	// Aside says that the source is not the shard's primary, which may be the only other one that has what this replica has acknowledged:
-	// nothing is thrown away then that was received.
-	Aside bool
+	// Temporary is true if the source is not the shard's primary. The primary may hold the only other copy of transactions that this replica acknowledged, so no received transaction is discarded.
+	Temporary bool
 }
 
-// Progress is how far a replica is. A nil field is unknown.
+// Progress holds a replica's positions. A nil field is unknown.
 type Progress struct {
 	Received, Applied *string
-	// Owed is the position up to which the server had received and has lost what it had not applied; empty if it has lost nothing. Received is
-	// nil then, because more than that may be missing.
-	Owed *string
-	// Incomplete says that Received is nil because something may be lost.
+	// Required is the position that the server had received before it lost unapplied transactions, or empty if it lost none. If it is not empty, Received is nil, because more may be missing.
+	Required *string
+	// Incomplete is true if Received is nil because transactions may have been lost.
 	Incomplete bool
 }
 
-// Repl steers the replication of one server. Operations must not overlap, except WaitPosition.
+// Repl controls replication on one server. Operations must not overlap, except WaitPosition and FenceOnLeaseLoss.
 type Repl struct {
 	db *dba.DB
 	fl *flavor.Flavor
-	// login is the account of receivers, dba that with which a source is asked for its position.
+	// login is the replication account. dba is the account used to query a source's position.
 	login, dba credentials.Login
-	// apps are the users that are cut off when the server is fenced.
+	// apps lists the users that are disconnected when the server is fenced.
 	apps []string
 	log  *slog.Logger
-	// foreign says that the server was adopted: it may have replicas of its owner's, and semi-sync is not turned off for them.
-	foreign bool
-	// beforeCut is called between the last look at sessions and their end in a demotion: a seam of tests, nil otherwise.
-	beforeCut func()
-	settings  Settings
-	debts     Debts    // nil: nothing is remembered
-	identity  Identity // nil: its id is never changed
-	// completeIn is one more than the number of the server's last start since which it is known to lack nothing with its id.
-	completeIn atomic.Uint64
+	// adopted is true for an externally managed server. It may have external replicas, so source-side semi-sync is left enabled.
+	adopted bool
+	// beforeDisconnect is a test hook. Demote calls it after the last check of the sessions and before it disconnects them.
+	beforeDisconnect func()
+	settings         SemiSyncReader
+	positions        PositionStore // nil: nothing is persisted
+	identity         Identity      // nil: server_id is never changed
+	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last verified to be safe.
+	idVerifiedStart atomic.Uint64
 
-	mu          sync.Mutex
-	revivePause time.Duration // between two attempts to get a receiver to acknowledge
-	reviveAt    time.Time     // when the next is due; zero while it acknowledges
-	kicked      time.Time
-	hole        gtid.Set  // as the last look found it
-	steppedBack time.Time // when the reign of the term handedOver was
-	handedOver  uint64
+	mu              sync.Mutex
+	ackRetryDelay   time.Duration // backoff of restoreAcks
+	ackRetryAt      time.Time     // next attempt; zero while ACKs are being sent
+	threadRetriedAt time.Time
+	lastGap         gtid.Set  // the GTID gap at the last check
+	demotedAt       time.Time // when demotedTerm ended
+	demotedTerm     uint64
 }
 
-// stepBack is how long a server that has handed its reign over leaves the machines to the next primary, and to hand-overs of other shards, before it
-// follows: following takes as
-// long as opening, and where servers share processors clients would wait for both.
-const stepBack = 3 * time.Second
+// replicationDeferral is how long a primary that was demoted in a planned reparent waits before it starts replicating. Setting up replication takes as long as a promotion. On shared CPUs it would delay the new primary and the reparents of other shards, and clients would wait for both.
+const replicationDeferral = 3 * time.Second
 
-// StepBack says that the reign of a term was handed over, and that the next primary has somebody else to acknowledge its commits.
-func (r *Repl) StepBack(term uint64) {
+// DeferReplication records that a planned reparent ended term and that the next primary has another semi-sync replica, so this server can start replicating later.
+func (r *Repl) DeferReplication(term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.steppedBack, r.handedOver = time.Now(), term
+	r.demotedAt, r.demotedTerm = time.Now(), term
 }
 
-// StepsBack says whether the server is to follow the primary of a term only later: it has just handed over the reign before that one.
-func (r *Repl) StepsBack(term uint64) bool {
+// ReplicationDeferred reports whether replication in term must wait because DeferReplication was just called for the previous term.
+func (r *Repl) ReplicationDeferred(term uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return term == r.handedOver+1 && time.Since(r.steppedBack) < stepBack
+	return term == r.demotedTerm+1 && time.Since(r.demotedAt) < replicationDeferral
 }
 
-// New makes a Repl for a server of a flavor.
+// New creates a Repl for a server of the given flavor.
 func New(db *dba.DB, fl *flavor.Flavor, creds credentials.Credentials, log *slog.Logger) *Repl {
 	return &Repl{db: db, fl: fl, login: creds.Repl, dba: creds.DBA, apps: []string{creds.App.User}, log: log}
 }
 
-// Adopted says whether somebody else has set the server up, and returns r.
-func (r *Repl) Adopted(yes bool) *Repl {
-	r.foreign = yes
+// WithAdopted sets whether the server is externally managed, and returns r.
+func (r *Repl) WithAdopted(adopted bool) *Repl {
+	r.adopted = adopted
 	return r
 }
 
-// Flavor is the server's.
+// Flavor returns the server's flavor.
 func (r *Repl) Flavor() *flavor.Flavor { return r.fl }
 
-// state reads the variables that tell a server's role.
+// state reads the variables that determine the server's role and position.
 func (r *Repl) state(ctx context.Context) (flavor.State, error) { return ReadState(ctx, r.db, r.fl) }
 
-// ReadState reads the variables that tell a server's role and position.
+// ReadState reads the variables that determine a server's role and position.
 func ReadState(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (flavor.State, error) {
 	res, err := db.Query(ctx, fl.StateQuery())
 	if err != nil {
@@ -156,11 +146,11 @@ func ReadState(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (flavor.State
 	return fl.ParseState(res.Map(0)), nil
 }
 
-// status reads the state of replication; ok is false if no source is configured.
+// status reads the replica status. ok is false if no source is configured.
 func (r *Repl) status(ctx context.Context) (st flavor.ReplicaStatus, ok bool, err error) {
 	res, err := r.db.Query(ctx, r.fl.ReplicaStatusQuery())
 	if err != nil {
-		return st, false, fmt.Errorf("read the state of replication: %w", err)
+		return st, false, fmt.Errorf("read the replica status: %w", err)
 	}
 	switch len(res.Rows) {
 	case 0:
@@ -168,231 +158,226 @@ func (r *Repl) status(ctx context.Context) (st flavor.ReplicaStatus, ok bool, er
 	case 1:
 		return r.fl.ParseReplicaStatus(res.Map(0)), true, nil
 	}
-	return st, false, fmt.Errorf("the server replicates from %d sources, Pelorus knows what to do with one: remove the others: %w", len(res.Rows), ErrRefused)
+	return st, false, fmt.Errorf("the server replicates from %d sources, but only one is supported; remove the others: %w", len(res.Rows), ErrRefused)
 }
 
-// Follow makes the server a read-only replica of a source. A server that is that already is not touched; changed says
-// whether anything was done. A server with transactions that the source lacks is refused with ErrRefused: it stays closed,
-// and on MySQL also to readers if it was so before.
-func (r *Repl) Follow(ctx context.Context, src Source) (changed bool, err error) {
+// ReplicateFrom makes the server a read-only replica of src, and reports whether it changed anything. It returns ErrRefused if the server has transactions that the source lacks. The server then stays read-only, and on MySQL offline_mode stays on if it was on.
+func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err error) {
 	st, err := r.state(ctx)
 	if err != nil {
 		return false, err
 	}
-	if !closed(st) {
+	if !isReadOnly(st) {
 		if err := r.fence(ctx, true); err != nil {
 			return false, err
 		}
 		changed = true
 	}
-	toggled, err := r.setSides(ctx, false, src.Acks)
+	toggled, err := r.setSemiSync(ctx, false, src.Acks)
 	if err != nil {
 		return changed, err
 	}
-	if !toggled && !src.Acks && !src.HoldReceiver { // the change may not have taken effect when it was made
-		link, err := r.link(ctx)
+	if !toggled && !src.Acks && !src.HoldReceiver { // an earlier change may not have taken effect
+		link, err := r.readReceiverState(ctx)
 		if err != nil {
 			return changed, err
 		}
-		toggled = is(link.acks)
+		toggled = isTrue(link.acks)
 	}
-	if err := r.ensureComplete(ctx, src); err != nil {
+	if err := r.ensureSafeServerID(ctx, src); err != nil {
 		return changed, err
 	}
-	did, err := r.connect(ctx, src, toggled)
+	reconfigured, err := r.connect(ctx, src, toggled)
 	if err != nil {
 		return changed, err
 	}
-	if is(st.OfflineMode) || changed {
+	if isTrue(st.OfflineMode) || changed {
 		if err := r.db.Exec(ctx, r.fl.AdmitClients()...); err != nil {
-			return true, fmt.Errorf("let readers in: %w", err)
+			return true, fmt.Errorf("allow client connections: %w", err)
 		}
 	}
-	if src.Acks && !src.HoldReceiver && !changed && !toggled && !did {
-		return r.reviveAcks(ctx)
+	if src.Acks && !src.HoldReceiver && !changed && !toggled && !reconfigured {
+		return r.restoreAcks(ctx)
 	}
-	return changed || toggled || did, nil
+	return changed || toggled || reconfigured, nil
 }
 
 // connect points replication to the source and keeps it running.
 func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (changed bool, err error) {
 	rs, configured, err := r.status(ctx)
 	if err == nil && configured {
-		err = r.noticeStart(ctx, rs)
+		err = r.detectRestart(ctx, rs)
 	}
 	if err != nil {
 		return false, err
 	}
-	way := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Password}
-	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.mayKick() // it may have an old password
-	if configured && follows(rs, src) && !lockedOut {
-		holed, err := r.holed(rs)
-		if err == nil && holed && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes" && r.mayKick() {
-			return r.fill(ctx, way)
+	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Password}
+	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.allowThreadRetry() // it may have an old password
+	if configured && hasSource(rs, src) && !lockedOut {
+		hasGap, err := r.hasPersistentGap(rs)
+		if err == nil && hasGap && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes" && r.allowThreadRetry() {
+			return r.refetchGap(ctx, target)
 		}
-		changed, running := r.keepRunning(ctx, rs, src, restartReceiver)
+		changed, running := r.ensureThreadsRunning(ctx, rs, src, restartReceiver)
 		return changed, errors.Join(err, running)
 	}
-	var do []string
-	if configured && r.fl.Has(flavor.KeepsReceived) && is(rs.AutoPosition) && text(rs.Applier) == "Yes" {
-		if err := r.halt(ctx, rs, src); err != nil {
+	var statements []string
+	if configured && r.fl.Has(flavor.KeepsRelayLog) && isTrue(rs.AutoPosition) && text(rs.Applier) == "Yes" {
+		if err := r.stopReceiverAndCheck(ctx, rs, src); err != nil {
 			return false, err
 		}
-		do = []string{r.fl.TurnReceiver(way)}
+		statements = []string{r.fl.RepointReceiver(target)}
 		if !src.HoldReceiver {
-			do = append(do, r.fl.StartReceiver())
+			statements = append(statements, r.fl.StartReceiver())
 		}
 	} else {
-		if err := r.detach(ctx, rs, configured, src); err != nil {
+		if err := r.prepareSourceChange(ctx, rs, configured, src); err != nil {
 			return false, err
 		}
-		do = []string{r.fl.ChangeSource(way), r.fl.StartReplication()}
+		statements = []string{r.fl.ChangeSource(target), r.fl.StartReplication()}
 		if src.HoldReceiver {
-			do[1] = r.fl.StartApplier()
+			statements[1] = r.fl.StartApplier()
 		}
 	}
-	if err := r.db.Exec(ctx, do...); err != nil {
+	if err := r.db.Exec(ctx, statements...); err != nil {
 		return true, fmt.Errorf("replicate from %s:%d: %w", src.Host, src.Port, err)
 	}
 	return true, nil
 }
 
-// follows says whether a replica is set up for a source.
-func follows(rs flavor.ReplicaStatus, src Source) bool {
-	return text(rs.SourceHost) == src.Host && num(rs.SourcePort) == src.Port && is(rs.AutoPosition)
+// hasSource reports whether a replica is configured for src with GTID auto-positioning.
+func hasSource(rs flavor.ReplicaStatus, src Source) bool {
+	return text(rs.SourceHost) == src.Host && num(rs.SourcePort) == src.Port && isTrue(rs.AutoPosition)
 }
 
-// greet asks a source aside whether it is there, before a present one is left from which something is received.
-func (r *Repl) greet(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
-	if !src.Aside || text(rs.Receiver) != "Yes" {
+// checkTempSource verifies that a temporary source responds before the replica leaves a working one.
+func (r *Repl) checkTempSource(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
+	if !src.Temporary || text(rs.Receiver) != "Yes" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*lookTime)
+	ctx, cancel := context.WithTimeout(ctx, 2*remoteQueryBudget)
 	defer cancel()
-	source, addr := r.open(src)
+	source, addr := r.dialSource(src)
 	defer source.Close()
 	if _, err := ReadState(ctx, source, r.fl); err != nil {
-		return fmt.Errorf("the new source %s does not answer: %w", addr, err)
+		return fmt.Errorf("the new source %s does not respond: %w", addr, err)
 	}
 	return nil
 }
 
-// open is a way to another server as the administrator.
-func (r *Repl) open(src Source) (db *dba.DB, addr string) {
+// dialSource returns a DBA connection pool for the source. The caller must close it.
+func (r *Repl) dialSource(src Source) (db *dba.DB, addr string) {
 	addr = net.JoinHostPort(src.Host, strconv.FormatUint(uint64(src.Port), 10))
 	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.dba.User, Password: r.dba.Password}), addr
 }
 
-// halt stops the receiver of a replica that goes on applying what it has received, and compares that with the history of the
-// source that it is to have next. Commits may wait for this replica's acknowledgement.
-func (r *Repl) halt(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
-	if err := r.greet(ctx, rs, src); err != nil {
+// stopReceiverAndCheck stops the receiver and verifies that the next source has all received transactions. It does not wait for the applier, because commits may be waiting for this replica's ACK.
+func (r *Repl) stopReceiverAndCheck(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
+	if err := r.checkTempSource(ctx, rs, src); err != nil {
 		return err
 	}
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		return fmt.Errorf("stop the receiver: %w", err)
 	}
-	has, err := r.progress(ctx)
+	current, err := r.progress(ctx)
 	if err != nil {
 		return err
 	}
-	if has.Received == nil {
-		return errors.New("the server does not say what it has received")
+	if current.Received == nil {
+		return errors.New("the server does not report its received position")
 	}
-	return r.checkHistory(ctx, *has.Received, src)
+	return r.checkHistory(ctx, *current.Received, src)
 }
 
-// keepRunning starts the threads that do not run; one that stopped with an error at most every kickInterval, and not an applier that would
-// leave something out.
-func (r *Repl) keepRunning(ctx context.Context, rs flavor.ReplicaStatus, src Source, restartReceiver bool) (changed bool, err error) {
+// ensureThreadsRunning starts stopped replication threads. It retries a failed thread at most once per threadRetryInterval, and never restarts an applier that would skip a transaction.
+func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus, src Source, restartReceiver bool) (changed bool, err error) {
 	receiver, applier := text(rs.Receiver) == "No", text(rs.Applier) == "No"
-	keeps := r.fl.Has(flavor.KeepsReceived) || !applier || text(rs.Receiver) != "No"
+	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog) || !applier || text(rs.Receiver) != "No"
 	if src.HoldReceiver {
 		receiver, restartReceiver = false, false
 	}
-	halt := false
-	if applier && !r.fl.Has(flavor.KeepsReceived) {
-		// What is not applied would be lost: reviveAcks does it later. Whoever is not to acknowledge any more stops now, and starts at the next look if its source has that.
-		halt, restartReceiver = restartReceiver && !receiver && !src.Acks, false
+	stopReceiver := false
+	if applier && !r.fl.Has(flavor.KeepsRelayLog) {
+		// Restarting the receiver would discard the relay log, so restoreAcks does it later. A receiver that must stop sending ACKs is stopped now. The next pass restarts it if the source has the unapplied transactions.
+		stopReceiver, restartReceiver = restartReceiver && !receiver && !src.Acks, false
 	}
-	var do []string
-	if halt || restartReceiver && !receiver {
-		do = append(do, r.fl.StopReceiver())
+	var statements []string
+	if stopReceiver || restartReceiver && !receiver {
+		statements = append(statements, r.fl.StopReceiver())
 	}
 	if restartReceiver && !receiver {
-		do = append(do, r.fl.StartReceiver())
+		statements = append(statements, r.fl.StartReceiver())
 	}
-	start := applier && !halt && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) && !(src.HoldReceiver && r.discards(rs))
+	start := applier && !stopReceiver && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) && !(src.HoldReceiver && r.startDiscardsRelayLog(rs))
 	failing := receiver && num(rs.LastIOErrno) != 0 || applier && num(rs.LastSQLErrno) != 0
-	if (receiver && !r.stranded(rs) || start) && (!failing || r.mayKick()) {
+	if (receiver && !r.blockedByPurge(rs) || start) && (!failing || r.allowThreadRetry()) {
 		if receiver {
-			do = append(do, r.fl.StartReceiver())
+			statements = append(statements, r.fl.StartReceiver())
 		}
 		if start {
-			do = append(do, r.fl.StartApplier())
+			statements = append(statements, r.fl.StartApplier())
 		}
 	}
-	if len(do) > 0 {
-		if r.discards(rs) {
+	if len(statements) > 0 {
+		if r.startDiscardsRelayLog(rs) {
 			if err := r.checkReceived(ctx, src); err != nil {
-				return false, fmt.Errorf("replication stays stopped, because its start throws away what was received and not applied: %w", err)
+				return false, fmt.Errorf("replication stays stopped because starting it would discard unapplied relay log transactions: %w", err)
 			}
 		}
-		if err := r.forfeit(rs, keeps, src.HoldReceiver); err != nil {
+		if err := r.persistReceived(rs, keepsRelayLog, src.HoldReceiver); err != nil {
 			return false, err
 		}
 	}
-	if err := r.db.Exec(ctx, do...); err != nil {
+	if err := r.db.Exec(ctx, statements...); err != nil {
 		return true, fmt.Errorf("start replication: %w", err)
 	}
 	switch {
 	case applier && num(rs.LastSQLErrno) != 0:
-		return len(do) > 0, fmt.Errorf("the applier stopped with error %d: %s", num(rs.LastSQLErrno), text(rs.LastSQLError))
+		return len(statements) > 0, fmt.Errorf("the applier stopped with error %d: %s", num(rs.LastSQLErrno), text(rs.LastSQLError))
 	case receiver && num(rs.LastIOErrno) != 0:
-		return len(do) > 0, fmt.Errorf("the receiver stopped with error %d: %s", num(rs.LastIOErrno), text(rs.LastIOError))
+		return len(statements) > 0, fmt.Errorf("the receiver stopped with error %d: %s", num(rs.LastIOErrno), text(rs.LastIOError))
 	}
-	return len(do) > 0, nil
+	return len(statements) > 0, nil
 }
 
-func (r *Repl) mayKick() bool {
+func (r *Repl) allowThreadRetry() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.kicked) < kickInterval {
+	if time.Since(r.threadRetriedAt) < threadRetryInterval {
 		return false
 	}
-	r.kicked = time.Now()
+	r.threadRetriedAt = time.Now()
 	return true
 }
 
-// detach prepares a server for another source. A replica applies what it has received first, because MariaDB would throw
-// it away; a former primary takes its own writes as its position. Then the histories are compared.
-func (r *Repl) detach(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
+// prepareSourceChange prepares the server for a new source and verifies that their histories are compatible. A replica first applies its relay log, which MariaDB would discard. A former primary adds its own writes to its replication position.
+func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
 	if !configured {
 		if err := r.checkExecuted(ctx, src); err != nil {
 			return err
 		}
 		if err := r.db.Exec(ctx, r.fl.BecomeReplica()...); err != nil {
-			return fmt.Errorf("take the server's own writes as its position: %w", err)
+			return fmt.Errorf("add the server's own writes to its replication position: %w", err)
 		}
 		return nil
 	}
 	applies, check := text(rs.Applier) == "Yes", r.checkExecuted
-	if src.Aside && !applies {
-		return fmt.Errorf("the applier does not run, and what was received would be lost with another source: %w", ErrRefused)
+	if src.Temporary && !applies {
+		return fmt.Errorf("cannot change the source: the applier is not running, so received transactions would be lost: %w", ErrRefused)
 	}
-	if err := errors.Join(r.unblocked(ctx), r.greet(ctx, rs, src)); err != nil {
+	if err := errors.Join(r.checkApplierNotBlocked(ctx), r.checkTempSource(ctx, rs, src)); err != nil {
 		return err
 	}
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		return fmt.Errorf("stop the receiver: %w", err)
 	}
 	if applies {
-		waiting, cancel := context.WithTimeout(ctx, applyTime)
+		waitCtx, cancel := context.WithTimeout(ctx, applyTimeout)
 		defer cancel()
-		if err := r.waitApplied(waiting, nil); err != nil && (src.Aside || ctx.Err() != nil) {
+		if err := r.waitApplied(waitCtx, nil); err != nil && (src.Temporary || ctx.Err() != nil) {
 			return err
 		} else if err != nil {
-			check = r.checkReceived // the rest is thrown away, so the source must have it
+			check = r.checkReceived // the rest is discarded, so the source must have it
 		}
 	}
 	if err := check(ctx, src); err != nil {
@@ -400,7 +385,7 @@ func (r *Repl) detach(ctx context.Context, rs flavor.ReplicaStatus, configured b
 	}
 	rs, _, err := r.status(ctx)
 	if err == nil {
-		err = r.forfeit(rs, false, src.HoldReceiver)
+		err = r.persistReceived(rs, false, src.HoldReceiver)
 	}
 	if err != nil {
 		return err
@@ -411,22 +396,21 @@ func (r *Repl) detach(ctx context.Context, rs flavor.ReplicaStatus, configured b
 	return nil
 }
 
-// unblocked fails while an applier waits for a lock such as a backup's. It could neither finish nor be stopped, and whoever waited for that
-// would keep an emergency from stopping the receiver.
-func (r *Repl) unblocked(ctx context.Context) error {
+// checkApplierNotBlocked fails while the applier waits for a lock, such as a backup lock. The applier could neither finish nor be stopped, and waiting for it would keep an emergency reparent from stopping the receiver.
+func (r *Repl) checkApplierNotBlocked(ctx context.Context) error {
 	res, err := r.db.Query(ctx, "SELECT USER, STATE FROM information_schema.PROCESSLIST WHERE USER = 'system user'")
 	if err != nil {
-		return fmt.Errorf("look what the appliers do: %w", err)
+		return fmt.Errorf("read the state of the applier threads: %w", err)
 	}
 	for i := range res.Rows {
 		if state := res.Text(i, 1); r.fl.IsBlockedApplier(res.Text(i, 0), state) {
-			return fmt.Errorf("the applier is blocked (%s), and the source is changed when that lock is gone: see SHOW PROCESSLIST: %w", state, ErrRefused)
+			return fmt.Errorf("the applier is blocked (%s); the source will be changed when the lock is released (see SHOW PROCESSLIST): %w", state, ErrRefused)
 		}
 	}
 	return nil
 }
 
-// checkExecuted is checkHistory for what the server has executed.
+// checkExecuted calls checkHistory with the server's executed position.
 func (r *Repl) checkExecuted(ctx context.Context, src Source) error {
 	st, err := r.state(ctx)
 	if err != nil {
@@ -435,82 +419,80 @@ func (r *Repl) checkExecuted(ctx context.Context, src Source) error {
 	return r.checkHistory(ctx, text(st.Executed), src)
 }
 
-// checkReceived is checkHistory for all that the server has received, if it knows that.
+// checkReceived calls checkHistory with the server's received position, or with its executed position if the former is unknown.
 func (r *Repl) checkReceived(ctx context.Context, src Source) error {
-	has, err := r.progress(ctx)
-	if err != nil || has.Received == nil {
+	current, err := r.progress(ctx)
+	if err != nil || current.Received == nil {
 		return errors.Join(err, r.checkExecuted(ctx, src))
 	}
-	return r.checkHistory(ctx, *has.Received, src)
+	return r.checkHistory(ctx, *current.Received, src)
 }
 
-// checkHistory refuses to join a server that has transactions which the source does not have. A new primary may still be applying
-// what it has received, so it is given a moment.
-func (r *Repl) checkHistory(ctx context.Context, has string, src Source) error {
-	own, err := gtid.Parse(r.fl.Family(), has)
+// checkHistory fails if the given position has transactions that the source lacks. It retries for up to historyCheckTimeout, because a new primary may still be applying its relay log.
+func (r *Repl) checkHistory(ctx context.Context, current string, src Source) error {
+	localPos, err := gtid.Parse(r.fl.Kind(), current)
 	if err != nil {
 		return fmt.Errorf("read the server's position: %w", err)
 	}
-	if own.Empty() {
+	if localPos.Empty() {
 		return nil
 	}
-	source, addr := r.open(src)
+	source, addr := r.dialSource(src)
 	defer source.Close()
-	ctx, cancel := context.WithTimeout(ctx, historyTime)
+	ctx, cancel := context.WithTimeout(ctx, historyCheckTimeout)
 	defer cancel()
-	for pause := lookFirst; ; pause = min(2*pause, lookMost) {
-		extra, err := r.extra(ctx, own, source)
+	for delay := minSourcePollDelay; ; delay = min(2*delay, maxSourcePollDelay) {
+		missingGTIDs, err := r.missingOnSource(ctx, localPos, source)
 		if err != nil {
 			return fmt.Errorf("compare the server's history with that of its new source: %w", err)
 		}
-		if extra == "" {
+		if missingGTIDs == "" {
 			return nil
 		}
-		// The last look is not cut short by the deadline, so that the error says what is in the way.
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*lookTime || sleep(ctx, pause) != nil {
-			return r.lacking(ctx, source, addr, own, extra)
+		// Stop before the deadline can interrupt a query, so that the error names the missing transactions.
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*remoteQueryBudget || sleep(ctx, delay) != nil {
+			return r.missingOnSourceError(ctx, source, addr, localPos, missingGTIDs)
 		}
 	}
 }
 
-// lacking is the refusal of a source that has not executed extra. To throw this server's data away is advised only if the source is known not
-// to have received that either.
-func (r *Repl) lacking(ctx context.Context, source *dba.DB, addr string, own gtid.Position, extra string) error {
-	comes := fact.Unknown
-	if has, err := (&Repl{db: source, fl: r.fl}).progress(ctx); err == nil && has.Received != nil {
-		if received, err := gtid.Parse(r.fl.Family(), *has.Received); err == nil {
-			comes = received.Contains(own)
+// missingOnSourceError returns the error for a source that has not executed missingGTIDs. It advises rebuilding this server only if the source is known not to have received them either.
+func (r *Repl) missingOnSourceError(ctx context.Context, source *dba.DB, addr string, localPos gtid.Position, missingGTIDs string) error {
+	sourceReceived := fact.Unknown
+	if current, err := (&Repl{db: source, fl: r.fl}).progress(ctx); err == nil && current.Received != nil {
+		if received, err := gtid.Parse(r.fl.Kind(), *current.Received); err == nil {
+			sourceReceived = received.Contains(localPos)
 		}
 	}
-	switch comes {
+	switch sourceReceived {
 	case fact.True:
-		return fmt.Errorf("%s has received and not yet applied %s; nothing is to be done here, this server follows when it has: %w", addr, extra, ErrRefused)
+		return fmt.Errorf("%s has received but not yet applied %s; no action is needed, replication starts once they are applied: %w", addr, missingGTIDs, ErrRefused)
 	case fact.False:
-		return fmt.Errorf("the server has transactions that %s lacks: %s; save them if they matter, then make the server anew from a copy: %w", addr, extra, ErrRefused)
+		return fmt.Errorf("the server has errant transactions that %s lacks: %s; save them if needed, then rebuild the server from a clone: %w", addr, missingGTIDs, ErrRefused)
 	}
-	return fmt.Errorf("%s has not executed %s, and does not say whether it had received that; keep this server's data until that one reigns, they may be needed: %w", addr, extra, ErrRefused)
+	return fmt.Errorf("%s has not executed %s and does not report whether it received them; keep this server's data, which may be needed, until that server is primary: %w", addr, missingGTIDs, ErrRefused)
 }
 
-// extra is what the own position has and the source lacks.
-func (r *Repl) extra(ctx context.Context, own gtid.Position, source *dba.DB) (string, error) {
+// missingOnSource returns the GTIDs in localPos that the source lacks, or "" if there are none.
+func (r *Repl) missingOnSource(ctx context.Context, localPos gtid.Position, source *dba.DB) (string, error) {
 	st, err := ReadState(ctx, source, r.fl)
 	if err != nil {
 		return "", err
 	}
-	theirs, err := gtid.Parse(r.fl.Family(), text(st.Executed))
+	sourcePos, err := gtid.Parse(r.fl.Kind(), text(st.Executed))
 	if err != nil {
 		return "", fmt.Errorf("read the position of the source: %w", err)
 	}
-	diff, err := own.Subtract(theirs)
+	diff, err := localPos.Subtract(sourcePos)
 	if err == nil && !diff.Empty() && !r.fl.IsMariaDB() {
-		waiting, cause := r.owned(ctx, source)
+		waiting, cause := r.ownedGTIDs(ctx, source)
 		if cause == nil {
-			theirs, cause = theirs.Union(waiting)
+			sourcePos, cause = sourcePos.Union(waiting)
 		}
 		if cause != nil {
 			return "", cause
 		}
-		diff, err = own.Subtract(theirs)
+		diff, err = localPos.Subtract(sourcePos)
 	}
 	if err != nil || diff.Empty() {
 		return "", err
@@ -518,76 +500,74 @@ func (r *Repl) extra(ctx context.Context, own gtid.Position, source *dba.DB) (st
 	return diff.String(), nil
 }
 
-// waitApplied waits until all that was received is applied; the receiver must have been stopped. It gives up when enough, which may be nil,
-// delivers: unlike the end of ctx that cuts no statement short.
-func (r *Repl) waitApplied(ctx context.Context, enough <-chan time.Time) error {
+// waitApplied waits until all received transactions are applied. The receiver must be stopped. It gives up when timeout fires, which, unlike ctx, never interrupts a statement. timeout may be nil.
+func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error {
 	for {
 		rs, configured, err := r.status(ctx)
 		if err != nil || !configured {
 			return err
 		}
 		done, err := r.allApplied(rs)
-		if text(rs.Applier) != "Yes" && !(done && r.fl.Has(flavor.KeepsReceived)) { // as dropPartial leaves it
-			return fmt.Errorf("the applier does not run, so received transactions cannot be applied (error %d: %s): %w",
+		if text(rs.Applier) != "Yes" && !(done && r.fl.Has(flavor.KeepsRelayLog)) { // rollBackPartial leaves the applier stopped
+			return fmt.Errorf("the applier is not running, so received transactions cannot be applied (error %d: %s): %w",
 				num(rs.LastSQLErrno), text(rs.LastSQLError), ErrRefused)
 		}
 		if done || err != nil {
 			return err
 		}
 		select {
-		case <-enough:
-			return fmt.Errorf("the applier is not through yet: received %s, applied %s: %w", text(rs.Received), text(rs.Applied), ErrTimeout)
+		case <-timeout:
+			return fmt.Errorf("the server is still applying its relay log: received %s, applied %s: %w", text(rs.Received), text(rs.Applied), ErrTimeout)
 		default:
 		}
-		if err := sleep(ctx, poll); err != nil {
+		if err := sleep(ctx, pollInterval); err != nil {
 			return fmt.Errorf("received %s, applied %s: %w", text(rs.Received), text(rs.Applied), err)
 		}
 	}
 }
 
-// allApplied compares received and applied. After a restart MariaDB knows nothing of what it had received, and has
-// nothing of it: it starts from what was applied.
+// allApplied reports whether all received transactions are applied. A restarted MariaDB replica has no received position and no relay log, so it has nothing left to apply.
 func (r *Repl) allApplied(rs flavor.ReplicaStatus) (bool, error) {
 	if rs.Received == nil && r.fl.IsMariaDB() {
 		return true, nil
 	}
 	if rs.Received == nil || rs.Applied == nil {
-		return false, errors.New("the server does not say what it has received and applied")
+		return false, errors.New("the server does not report its received and applied positions")
 	}
-	received, err := gtid.Parse(r.fl.Family(), *rs.Received)
+	received, err := gtid.Parse(r.fl.Kind(), *rs.Received)
 	if err != nil {
-		return false, fmt.Errorf("read what was received: %w", err)
+		return false, fmt.Errorf("parse the received position: %w", err)
 	}
-	applied, err := gtid.Parse(r.fl.Family(), *rs.Applied)
+	applied, err := gtid.Parse(r.fl.Kind(), *rs.Applied)
 	if err != nil {
-		return false, fmt.Errorf("read what was applied: %w", err)
+		return false, fmt.Errorf("parse the applied position: %w", err)
 	}
 	missing, err := received.Subtract(applied)
 	if err != nil {
-		return false, fmt.Errorf("compare received and applied: %w", err)
+		return false, fmt.Errorf("compare the received and applied positions: %w", err)
 	}
 	return missing.Empty(), nil
 }
 
-// Replicates says whether the server has a source and both threads run.
-func (r *Repl) Replicates(ctx context.Context) (bool, error) {
+// IsReplicating reports whether the server has a source and both replication threads are running.
+func (r *Repl) IsReplicating(ctx context.Context) (bool, error) {
 	rs, configured, err := r.status(ctx)
 	return err == nil && configured && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes", err
 }
 
-// StopReceiver stops the receiver, leaves the applier running, and says how far the replica is.
+// StopReceiver stops the receiver, leaves the applier running and returns the replica's positions.
 func (r *Repl) StopReceiver(ctx context.Context) (Progress, error) {
 	rs, configured, err := r.status(ctx)
 	if err != nil {
 		return Progress{}, err
 	}
 	if configured {
-		if err := r.noticeStart(ctx, rs); err != nil {
+		if err := r.detectRestart(ctx, rs); err != nil {
 			return Progress{}, err
 		}
-		if !r.fl.Has(flavor.KeepsReceived) && text(rs.Receiver) != "No" { // later it could not be started without loss
-			if err := r.resume(ctx, rs); err != nil {
-				r.log.Warn("the applier stays stopped", "error", err)
+		if !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) != "No" { // starting the applier later would discard the relay log
+			if err := r.resumeApplier(ctx, rs); err != nil {
+				r.log.Warn("failed to restart the applier", "error", err)
 			}
 		}
 		if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
@@ -598,7 +578,7 @@ func (r *Repl) StopReceiver(ctx context.Context) (Progress, error) {
 	if err != nil {
 		return p, err
 	}
-	return r.account(p)
+	return r.finalizeProgress(p)
 }
 
 func (r *Repl) progress(ctx context.Context) (Progress, error) {
@@ -616,17 +596,16 @@ func (r *Repl) progress(ctx context.Context) (Progress, error) {
 	return Progress{Received: Received(r.fl, rs, st), Applied: st.Executed}, nil
 }
 
-// Received is all that a replica has: what its receiver got, and what it executed before that. It is nil if the server
-// does not know.
+// Received returns all transactions that a replica has retrieved or executed, or nil if that is unknown.
 func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *string {
 	if fl.IsMariaDB() || rs.Received == nil || st.Executed == nil {
 		return rs.Received
 	}
-	received, err := gtid.Parse(fl.Family(), *rs.Received)
+	received, err := gtid.Parse(fl.Kind(), *rs.Received)
 	if err != nil {
 		return nil
 	}
-	executed, err := gtid.Parse(fl.Family(), *st.Executed)
+	executed, err := gtid.Parse(fl.Kind(), *st.Executed)
 	if err != nil {
 		return nil
 	}
@@ -641,10 +620,10 @@ func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *stri
 // StartReceiver starts the receiver, if there is a source.
 func (r *Repl) StartReceiver(ctx context.Context) error {
 	rs, configured, err := r.status(ctx)
-	if err != nil || !configured || text(rs.Receiver) != "No" || r.discards(rs) || !r.complete() { // Follow starts it, when it has asked the source
+	if err != nil || !configured || text(rs.Receiver) != "No" || r.startDiscardsRelayLog(rs) || !r.serverIDVerified() { // ReplicateFrom starts it after checking the source
 		return err
 	}
-	if err := r.forfeit(rs, text(rs.Applier) != "No", false); err != nil {
+	if err := r.persistReceived(rs, text(rs.Applier) != "No", false); err != nil {
 		return err
 	}
 	if err := r.db.Exec(ctx, r.fl.StartReceiver()); err != nil {
@@ -653,12 +632,12 @@ func (r *Repl) StartReceiver(ctx context.Context) error {
 	return nil
 }
 
-// closed says whether the server is surely read-only to applications.
-func closed(st flavor.State) bool {
-	return is(st.ReadOnly) && (st.SuperReadOnly == nil || *st.SuperReadOnly)
+// isReadOnly reports whether the server is known to have read_only on, and super_read_only if it is supported.
+func isReadOnly(st flavor.State) bool {
+	return isTrue(st.ReadOnly) && (st.SuperReadOnly == nil || *st.SuperReadOnly)
 }
 
-func is(p *bool) bool { return p != nil && *p }
+func isTrue(p *bool) bool { return p != nil && *p }
 
 func text(p *string) string {
 	if p == nil {
@@ -674,7 +653,7 @@ func num(p *uint32) uint32 {
 	return *p
 }
 
-// sleep waits for a moment, or fails with ErrTimeout when ctx ends.
+// sleep waits for d. It returns ErrTimeout if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -686,26 +665,25 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Unlocked runs f while MySQL's stricter lock is off, which keeps even administrators from writing; applications stay
-// locked out, since read_only itself stays on.
-func Unlocked(ctx context.Context, c *dba.Conn, fl *flavor.Flavor, f func() error) error {
+// WithoutSuperReadOnly runs f with super_read_only off, so that the DBA account can write, and then restores it. read_only stays on, so applications still cannot write.
+func WithoutSuperReadOnly(ctx context.Context, c *dba.Conn, fl *flavor.Flavor, f func() error) error {
 	if !fl.Has(flavor.SuperReadOnly) {
 		return f()
 	}
 	r, err := c.Query(ctx, "SELECT @@GLOBAL.super_read_only", 1)
 	if err != nil {
-		return fmt.Errorf("ask whether the server is read-only: %w", err)
+		return fmt.Errorf("read super_read_only: %w", err)
 	}
 	if r.Text(0, 0) != "1" {
 		return f()
 	}
 	if err := c.Exec(ctx, "SET GLOBAL super_read_only=OFF"); err != nil {
-		return fmt.Errorf("unlock the server for the administrator: %w", err)
+		return fmt.Errorf("disable super_read_only: %w", err)
 	}
 	err = f()
-	back := c.Exec(context.WithoutCancel(ctx), "SET GLOBAL super_read_only=ON")
-	if back != nil {
-		back = fmt.Errorf("lock the server again: %w", back)
+	restoreErr := c.Exec(context.WithoutCancel(ctx), "SET GLOBAL super_read_only=ON")
+	if restoreErr != nil {
+		restoreErr = fmt.Errorf("restore super_read_only: %w", restoreErr)
 	}
-	return errors.Join(err, back)
+	return errors.Join(err, restoreErr)
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// site is a server with accounts, sidecar and semi-sync, but without an agent.
-type site struct {
+// testServer is a server with accounts, sidecar and semi-sync, but without an agent.
+type testServer struct {
 	*servers.Server
 	db    *dba.DB
 	rp    *repl.Repl
@@ -31,16 +31,16 @@ type site struct {
 	creds credentials.Credentials
 }
 
-func newSite(t *testing.T, family string, id uint32, creds credentials.Credentials) *site {
+func newTestServer(t *testing.T, flavorKind string, id uint32, creds credentials.Credentials) *testServer {
 	t.Helper()
-	s := &site{Server: servers.StartWith(t, family, servers.Options{ServerID: id}), creds: creds}
+	s := &testServer{Server: servers.StartWith(t, flavorKind, servers.Options{ServerID: id}), creds: creds}
 	s.db = dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: "root"})
 	t.Cleanup(s.db.Close)
 	var err error
 	if s.fl, _, err = flavor.Detect(s.Version); err != nil {
 		t.Fatal(err)
 	}
-	statements := append([]string{s.fl.NoBinlog()}, sidecar.Plan(sidecar.Tables(), sidecar.Existing{}, sidecar.Version)...)
+	statements := append([]string{s.fl.NoBinlog()}, sidecar.PlanSidecar(sidecar.SidecarTables(), sidecar.SidecarSchema{}, sidecar.SidecarVersion)...)
 	for _, a := range []flavor.Account{{User: creds.DBA.User, Password: creds.DBA.Password, Role: flavor.RoleDBA}, {User: creds.App.User, Password: creds.App.Password, Role: flavor.RoleApp}, {User: creds.Repl.User, Password: creds.Repl.Password, Role: flavor.RoleRepl}} {
 		statements = append(statements, s.fl.CreateAccount(a)...)
 		statements = append(statements, s.fl.Grants(a, "shop")...)
@@ -56,17 +56,17 @@ func newSite(t *testing.T, family string, id uint32, creds credentials.Credentia
 	return s
 }
 
-func (s *site) source() repl.Source {
+func (s *testServer) source() repl.Source {
 	return repl.Source{Host: "127.0.0.1", Port: uint32(s.Port), Acks: true}
 }
 
-func (s *site) appConfig() client.Config {
+func (s *testServer) appConfig() client.Config {
 	return client.Config{
 		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", s.Addr[strings.LastIndexByte(s.Addr, ':')+1:]), User: s.creds.App.User, Password: s.creds.App.Password,
 	}
 }
 
-func (s *site) app(t *testing.T) *client.Conn {
+func (s *testServer) app(t *testing.T) *client.Conn {
 	t.Helper()
 	c, err := client.Dial(t.Context(), s.appConfig())
 	if err != nil {
@@ -76,7 +76,7 @@ func (s *site) app(t *testing.T) *client.Conn {
 	return c
 }
 
-func (s *site) text(t *testing.T, query string) string {
+func (s *testServer) text(t *testing.T, query string) string {
 	t.Helper()
 	r, err := s.db.Query(t.Context(), query)
 	if err != nil {
@@ -85,60 +85,60 @@ func (s *site) text(t *testing.T, query string) string {
 	return r.Text(0, 0)
 }
 
-func both(t *testing.T, f func(t *testing.T, family string)) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) { f(t, family) })
+func forEachFlavor(t *testing.T, f func(t *testing.T, flavorKind string)) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) { f(t, flavorKind) })
 	}
 }
 
-// promoted is a primary of term 1 that is open, with or without semi-sync, and one table.
-func promoted(t *testing.T, family string, semiSync bool) *site {
+// newPrimary returns a writable primary in term 1 with one table, with or without semi-sync.
+func newPrimary(t *testing.T, flavorKind string, semiSync bool) *testServer {
 	t.Helper()
-	s := newSite(t, family, 1, credentials.Generate())
+	s := newTestServer(t, flavorKind, 1, credentials.Generate())
 	ctx := t.Context()
-	if _, err := s.rp.Promote(ctx, repl.Reign{Term: 1, Alias: "zone1-1", Database: "shop"}); err != nil {
+	if _, err := s.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-1", Database: "shop"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.rp.Open(ctx); err != nil {
+	if err := s.rp.EnableWrites(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.db.Exec(ctx, "CREATE TABLE shop.t (id INT PRIMARY KEY)"); err != nil {
 		t.Fatal(err)
 	}
 	if semiSync {
-		if _, err := s.rp.Promote(ctx, repl.Reign{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err != nil {
+		if _, err := s.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	reigns(t, s, 1)
+	checkIsPrimary(t, s, 1)
 	return s
 }
 
-func reigns(t *testing.T, s *site, term uint64) {
+func checkIsPrimary(t *testing.T, s *testServer, term uint64) {
 	t.Helper()
-	if ok, err := s.rp.Reigns(t.Context(), term); err != nil || !ok {
-		t.Fatalf("reigns in term %d: %v, %v", term, ok, err)
+	if ok, err := s.rp.IsPrimary(t.Context(), term); err != nil || !ok {
+		t.Fatalf("IsPrimary in term %d: %v, %v", term, ok, err)
 	}
 }
 
-// stuck starts writes that nobody will acknowledge, and waits until the server holds them.
-func stuck(t *testing.T, s *site, n int) <-chan error {
+// startBlockedCommits starts n writes that no replica will acknowledge, and waits until they are blocked.
+func startBlockedCommits(t *testing.T, s *testServer, n int) <-chan error {
 	t.Helper()
 	before := stuckCommits(t, s)
-	answers := make(chan error, n)
+	results := make(chan error, n)
 	for i := range n {
 		c := s.app(t)
 		go func() {
 			_, err := c.Exec(context.WithoutCancel(t.Context()), "INSERT INTO shop.t VALUES ("+string(rune('1'+i))+")")
-			answers <- err
+			results <- err
 		}()
 	}
-	until(t, "commits to wait", func() bool { return stuckCommits(t, s) == before+n })
-	return answers
+	waitFor(t, "commits to wait", func() bool { return stuckCommits(t, s) == before+n })
+	return results
 }
 
-// stuckCommits is how many sessions' commits wait for an acknowledgement.
-func stuckCommits(t *testing.T, s *site) (n int) {
+// stuckCommits returns the number of sessions that wait for a semi-sync ACK.
+func stuckCommits(t *testing.T, s *testServer) (n int) {
 	t.Helper()
 	r, err := s.db.Query(t.Context(), "SHOW PROCESSLIST")
 	if err != nil {
@@ -152,40 +152,40 @@ func stuckCommits(t *testing.T, s *site) (n int) {
 	return n
 }
 
-func until(t *testing.T, what string, cond func() bool) {
+func waitFor(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !cond() {
 		if time.Now().After(deadline) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 		<-tick.C
 	}
 }
 
-// inVain is how long something is tried that commits without an acknowledgement keep from its end on MySQL, and not on MariaDB.
-func inVain(family string, onMySQL time.Duration) time.Duration {
-	if family == servers.MariaDB {
+// blockedFenceTimeout returns the timeout for a fence that unacknowledged commits block on MySQL but not on MariaDB.
+func blockedFenceTimeout(flavorKind string, onMySQL time.Duration) time.Duration {
+	if flavorKind == servers.MariaDB {
 		return 20 * time.Second
 	}
 	return onMySQL
 }
 
-// TestFenceNeverAnswersOK: commits without an acknowledgement must not be answered OK by the way their server is fenced.
+// TestFenceNeverAnswersOK verifies that fencing never makes a commit succeed without an ACK.
 func TestFenceNeverAnswersOK(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, true)
-		answers := stuck(t, s, 3)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, true)
+		results := startBlockedCommits(t, s, 3)
 		begin := time.Now()
 		if err := s.rp.Fence(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		t.Logf("fenced in %v", time.Since(begin))
 		for range 3 {
-			if err := <-answers; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+			if err := <-results; err == nil {
+				t.Error("a commit succeeded without a semi-sync ACK")
 			}
 		}
 		if v := s.text(t, "SELECT @@GLOBAL.read_only"); v != "1" {
@@ -197,28 +197,27 @@ func TestFenceNeverAnswersOK(t *testing.T) {
 	})
 }
 
-// TestCutLeavesCommitsWaiting: a primary that can't prove its reign has no clients any more and tells none of them OK, does not let
-// commits go, and does not keep its agent waiting.
-func TestCutLeavesCommitsWaiting(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, true)
+// TestFenceOnLeaseLossLeavesCommitsWaiting verifies that a primary that loses its lease disconnects its clients without reporting success, keeps semi-sync enabled and does not block the agent.
+func TestFenceOnLeaseLossLeavesCommitsWaiting(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, true)
 		beat := make(chan struct{})
 		go func() {
 			defer close(beat)
-			_ = s.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (9)") // as the agent's own heartbeat; what it is told does not matter
+			_ = s.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (9)") // imitates the agent's heartbeat; the result is irrelevant
 		}()
-		until(t, "the heartbeat to wait", func() bool { return stuckCommits(t, s) == 1 })
-		answers := stuck(t, s, 3)
-		limit := inVain(family, time.Second)
+		waitFor(t, "the heartbeat to wait", func() bool { return stuckCommits(t, s) == 1 })
+		results := startBlockedCommits(t, s, 3)
+		limit := blockedFenceTimeout(flavorKind, time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		defer cancel()
 		begin := time.Now()
-		err := s.rp.Cut(ctx, s.db)
+		err := s.rp.FenceOnLeaseLoss(ctx, s.db)
 		if took := time.Since(begin); took > limit+10*time.Second {
 			t.Errorf("it took %v", took)
 		}
 		if s.fl.IsMariaDB() {
-			// Clients may log in again there: it must be closed, whoever's commits wait.
+			// MariaDB lets clients reconnect, so read_only must be set regardless of waiting commits.
 			if v := s.text(t, "SELECT @@GLOBAL.read_only"); err != nil || v != "1" {
 				t.Errorf("read_only is %s: %v", v, err)
 			}
@@ -226,8 +225,8 @@ func TestCutLeavesCommitsWaiting(t *testing.T) {
 			t.Fatal(err)
 		}
 		for range 3 {
-			if err := <-answers; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+			if err := <-results; err == nil {
+				t.Error("a commit succeeded without a semi-sync ACK")
 			}
 		}
 		variable := "@@GLOBAL.rpl_semi_sync_source_enabled"
@@ -235,7 +234,7 @@ func TestCutLeavesCommitsWaiting(t *testing.T) {
 			variable = "@@GLOBAL.rpl_semi_sync_master_enabled"
 		}
 		if v := s.text(t, "SELECT "+variable); v != "1" {
-			t.Errorf("%s is %s: commits were let go", variable, v)
+			t.Errorf("%s is %s: waiting commits were unblocked", variable, v)
 		}
 		r, err := s.db.Query(t.Context(), s.fl.SessionsQuery([]string{s.creds.App.User})+" AND COMMAND <> 'Killed'")
 		if err != nil || len(r.Rows) != 0 {
@@ -244,11 +243,11 @@ func TestCutLeavesCommitsWaiting(t *testing.T) {
 	})
 }
 
-// TestMarkOfReignDeleted: an open primary whose mark of the reign somebody deleted writes it again, and lets no commit go for that.
-func TestMarkOfReignDeleted(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, true)
-		answers := stuck(t, s, 1)
+// TestTermMarkerDeleted verifies that a writable primary does not unblock waiting commits when it rewrites a deleted term marker.
+func TestTermMarkerDeleted(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, true)
+		results := startBlockedCommits(t, s, 1)
 		err := s.db.Session(t.Context(), func(c *dba.Conn) error {
 			return c.Exec(t.Context(), s.fl.NoBinlog(), "DELETE FROM _pelorus.reign")
 		})
@@ -257,33 +256,33 @@ func TestMarkOfReignDeleted(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := s.rp.Promote(ctx, repl.Reign{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err == nil {
-			t.Error("the reign was written, though nobody acknowledges it")
+		if _, err := s.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err == nil {
+			t.Error("the term marker committed without a semi-sync ACK")
 		}
 		select {
-		case err := <-answers:
+		case err := <-results:
 			t.Errorf("the waiting commit was answered: %v", err)
 		default:
 		}
 		if err := s.rp.Fence(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if err := <-answers; err == nil {
-			t.Error("a client was told OK for a commit that nobody acknowledged")
+		if err := <-results; err == nil {
+			t.Error("a commit succeeded without a semi-sync ACK")
 		}
 	})
 }
 
-// TestDemoteDoesNotReleaseCommits: a planned demotion gives up rather than let unacknowledged commits become visible.
+// TestDemoteDoesNotReleaseCommits verifies that a planned demotion fails instead of making unacknowledged commits visible.
 func TestDemoteDoesNotReleaseCommits(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, true)
-		answers := stuck(t, s, 2)
-		ctx, cancel := context.WithTimeout(t.Context(), inVain(family, 3*time.Second))
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, true)
+		results := startBlockedCommits(t, s, 2)
+		ctx, cancel := context.WithTimeout(t.Context(), blockedFenceTimeout(flavorKind, 3*time.Second))
 		defer cancel()
 		_, err := s.rp.Demote(ctx, 0)
-		if family == servers.MariaDB {
-			// There the sessions that waited end with their clients, and their rows are committed.
+		if flavorKind == servers.MariaDB {
+			// On MariaDB, disconnecting a client ends its wait and commits its rows.
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -293,17 +292,17 @@ func TestDemoteDoesNotReleaseCommits(t *testing.T) {
 			t.Error("semi-sync was turned off")
 		}
 		for range 2 {
-			if err := <-answers; err == nil {
-				t.Error("a client was told OK for a commit that nobody acknowledged")
+			if err := <-results; err == nil {
+				t.Error("a commit succeeded without a semi-sync ACK")
 			}
 		}
 	})
 }
 
-// TestDemoteHealthy: a demotion is quick, cuts clients off, and its position does not move any more.
+// TestDemoteHealthy verifies that a demotion drains and disconnects clients, and that the returned position is final.
 func TestDemoteHealthy(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, false)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, false)
 		idle, busy := s.app(t), s.app(t)
 		if _, err := idle.Exec(t.Context(), "INSERT INTO shop.t VALUES (1)"); err != nil {
 			t.Fatal(err)
@@ -338,11 +337,10 @@ func TestDemoteHealthy(t *testing.T) {
 	})
 }
 
-// TestDemoteTellsIdleSessions: whatever is sent on a session that a demotion tells of, when it has been seen idle, changes nothing; one that was
-// busy all the time is not among them.
-func TestDemoteTellsIdleSessions(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, false)
+// TestDemoteReportsIdleSessions verifies that statements sent on sessions reported as idle change nothing, and that a busy session is not reported.
+func TestDemoteReportsIdleSessions(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, false)
 		open, busy := s.app(t), s.app(t)
 		for _, sql := range []string{"BEGIN", "INSERT INTO shop.t VALUES (0)"} {
 			if _, err := open.Exec(t.Context(), sql); err != nil {
@@ -357,7 +355,7 @@ func TestDemoteTellsIdleSessions(t *testing.T) {
 		}
 		slices.Sort(want)
 		send(t, busy, "SELECT SLEEP(60)")
-		until(t, "the server to have run for long enough, and a statement to be under way", func() bool {
+		waitFor(t, "the server to have run for long enough, and a statement to be under way", func() bool {
 			r, err := s.db.Query(t.Context(), "SHOW GLOBAL STATUS LIKE 'Uptime'")
 			if err != nil {
 				t.Fatal(err)
@@ -365,7 +363,7 @@ func TestDemoteTellsIdleSessions(t *testing.T) {
 			up, err := strconv.Atoi(r.Text(0, 1))
 			return err == nil && up >= 6 && s.text(t, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO = 'SELECT SLEEP(60)'") == "1"
 		})
-		s.rp.BeforeCut(func() {
+		s.rp.BeforeDisconnect(func() {
 			for c, sql := range sent {
 				send(t, c, sql)
 			}
@@ -386,19 +384,19 @@ func TestDemoteTellsIdleSessions(t *testing.T) {
 			t.Errorf("%s rows", n)
 		}
 
-		if err := s.rp.Open(t.Context()); err != nil {
+		if err := s.rp.EnableWrites(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := s.app(t).Exec(t.Context(), "LOCK TABLES shop.t WRITE"); err != nil { // which the server cannot become read-only under
+		if _, err := s.app(t).Exec(t.Context(), "LOCK TABLES shop.t WRITE"); err != nil { // blocks read_only
 			t.Fatal(err)
 		}
 		if d, err := s.rp.Demote(t.Context(), 0); err != nil || d.IdleSessions != nil {
-			t.Errorf("clients that were cut off before the server was read-only: %+v, %v", d, err)
+			t.Errorf("clients that were disconnected before the server was read-only: %+v, %v", d, err)
 		}
 	})
 }
 
-// send sends a statement and leaves its answer to be read.
+// send sends a statement without reading the response.
 func send(t *testing.T, c *client.Conn, sql string) {
 	t.Helper()
 	if err := c.Wire().WriteCommand(wire.ComQuery, []byte(sql)); err != nil {
@@ -406,10 +404,10 @@ func send(t *testing.T, c *client.Conn, sql string) {
 	}
 }
 
-// TestDemoteWaitsNoLonger: a demotion goes on when the transactions that were open have ended.
-func TestDemoteWaitsNoLonger(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		s := promoted(t, family, false)
+// TestDemoteEndsDrainEarly verifies that a demotion proceeds as soon as the open transactions have ended.
+func TestDemoteEndsDrainEarly(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		s := newPrimary(t, flavorKind, false)
 		busy := s.app(t)
 		for _, sql := range []string{"BEGIN", "INSERT INTO shop.t VALUES (1)"} {
 			if _, err := busy.Exec(t.Context(), sql); err != nil {
@@ -417,7 +415,7 @@ func TestDemoteWaitsNoLonger(t *testing.T) {
 			}
 		}
 		committed := make(chan error, 1)
-		time.AfterFunc(200*time.Millisecond, func() { // when the demotion has seen it
+		time.AfterFunc(200*time.Millisecond, func() { // after Demote has seen the transaction
 			_, err := busy.Exec(t.Context(), "COMMIT")
 			committed <- err
 		})
@@ -433,23 +431,23 @@ func TestDemoteWaitsNoLonger(t *testing.T) {
 	})
 }
 
-// TestFollow sets up replication, finds it unchanged, holds and releases the receiver, and moves a former primary.
-func TestFollow(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p := promoted(t, family, false)
-		r := newSite(t, family, 2, p.creds)
+// TestReplicateFrom sets up replication, checks idempotence, holds and releases the receiver, and repoints a former primary.
+func TestReplicateFrom(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		p := newPrimary(t, flavorKind, false)
+		r := newTestServer(t, flavorKind, 2, p.creds)
 		ctx := t.Context()
-		changed, err := r.rp.Follow(ctx, p.source())
+		changed, err := r.rp.ReplicateFrom(ctx, p.source())
 		if err != nil || !changed {
-			t.Fatalf("follow: %v, %v", changed, err)
+			t.Fatalf("ReplicateFrom: %v, %v", changed, err)
 		}
-		if changed, err := r.rp.Follow(ctx, p.source()); err != nil || changed {
-			t.Fatalf("a replica that follows already was touched: %v, %v", changed, err)
+		if changed, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil || changed {
+			t.Fatalf("an already configured replica was changed: %v, %v", changed, err)
 		}
 		if err := p.db.Exec(ctx, "INSERT INTO shop.t VALUES (1)"); err != nil {
 			t.Fatal(err)
 		}
-		pos := p.text(t, "SELECT @@GLOBAL."+position(family))
+		pos := p.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind))
 		if reached, at, err := r.rp.WaitPosition(ctx, pos, 10*time.Second); err != nil || !reached {
 			t.Fatalf("wait for %s: %v, at %s, %v", pos, reached, at, err)
 		}
@@ -460,20 +458,20 @@ func TestFollow(t *testing.T) {
 			t.Errorf("rubbish: %v", err)
 		}
 		holdReceiver(t, p, r)
-		swap(t, p, r)
+		swapRoles(t, p, r)
 	})
 }
 
-// TestTurn: a MySQL replica whose applier is busy turns to another source at once, and what it has received stays.
-func TestTurn(t *testing.T) {
-	p := promoted(t, servers.MySQL, false)
-	r := newSite(t, servers.MySQL, 2, p.creds)
+// TestChangeSourceWithBusyApplier verifies that a MySQL replica with a blocked applier changes its source immediately and keeps its relay log.
+func TestChangeSourceWithBusyApplier(t *testing.T) {
+	p := newPrimary(t, servers.MySQL, false)
+	r := newTestServer(t, servers.MySQL, 2, p.creds)
 	ctx := t.Context()
-	if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+	if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 		t.Fatal(err)
 	}
 	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
-		t.Fatalf("the replica does not get anywhere: at %s, %v", at, err)
+		t.Fatalf("the replica did not catch up: at %s, %v", at, err)
 	}
 	err := r.db.Session(ctx, func(blocker *dba.Conn) error {
 		if err := blocker.Exec(ctx, "LOCK TABLES shop.t READ"); err != nil {
@@ -483,14 +481,14 @@ func TestTurn(t *testing.T) {
 			return err
 		}
 		has := p.text(t, "SELECT @@GLOBAL.gtid_executed")
-		until(t, "the row to be received", func() bool {
+		waitFor(t, "the row to be received", func() bool {
 			return r.text(t, "SELECT GTID_SUBSET('"+has+"', CONCAT(@@GLOBAL.gtid_executed, ',', RECEIVED_TRANSACTION_SET)) FROM performance_schema.replication_connection_status") == "1"
 		})
 		other := p.source() // the same server by another name
 		other.Host = "localhost"
-		changed, err := r.rp.Follow(ctx, other)
+		changed, err := r.rp.ReplicateFrom(ctx, other)
 		if err == nil && !changed {
-			err = errors.New("it was left as it was")
+			err = errors.New("ReplicateFrom changed nothing")
 		}
 		if err == nil && r.text(t, "SELECT HOST FROM performance_schema.replication_connection_configuration") != "localhost" {
 			err = errors.New("it has its old source")
@@ -504,30 +502,30 @@ func TestTurn(t *testing.T) {
 		t.Fatal(err)
 	}
 	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
-		t.Fatalf("the replica does not go on: at %s, %v", at, err)
+		t.Fatalf("the replica did not resume: at %s, %v", at, err)
 	}
 	if n := r.text(t, "SELECT COUNT(*) FROM shop.t"); n != "2" {
 		t.Errorf("%s rows, want 2", n)
 	}
 }
 
-// TestErrant: a server with a transaction of its own does not join, and is told which.
+// TestErrant verifies that a server with an errant transaction is refused as a replica and left read-only.
 func TestErrant(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p, r := replicated(t, family)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		p, r := newPrimaryAndReplica(t, flavorKind)
 		ctx := t.Context()
-		until(t, "the replica to have all", func() bool {
-			return r.text(t, "SELECT @@GLOBAL."+position(family)) == p.text(t, "SELECT @@GLOBAL."+position(family))
+		waitFor(t, "the replica to have all", func() bool {
+			return r.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind)) == p.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind))
 		})
-		if err := r.db.Exec(ctx, r.fl.StopReplication(), r.fl.ForgetSource()); err != nil {
+		if err := r.db.Exec(ctx, r.fl.StopReplication(), r.fl.ResetReplica()); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.db.Exec(ctx, append(r.fl.Open(), "INSERT INTO shop.t VALUES (666)")...); err != nil {
+		if err := r.db.Exec(ctx, append(r.fl.Unfence(), "INSERT INTO shop.t VALUES (666)")...); err != nil {
 			t.Fatal(err)
 		}
-		_, err := r.rp.Follow(ctx, p.source())
+		_, err := r.rp.ReplicateFrom(ctx, p.source())
 		if !errors.Is(err, repl.ErrRefused) {
-			t.Fatalf("a server with a transaction of its own joined: %v", err)
+			t.Fatalf("a server with an errant transaction joined: %v", err)
 		}
 		t.Log(err)
 		if v := r.text(t, "SELECT @@GLOBAL.read_only"); v != "1" {
@@ -536,16 +534,15 @@ func TestErrant(t *testing.T) {
 	})
 }
 
-// TestOwnRow: a MariaDB replica on which somebody wrote stops at the primary's next transaction, and is not started again: it might go on
-// without it.
-func TestOwnRow(t *testing.T) {
-	p := promoted(t, servers.MariaDB, false)
-	r := newSite(t, servers.MariaDB, 2, p.creds)
+// TestApplierStaysStoppedAfterLocalWrite verifies that a MariaDB replica with a local write stops at the primary's next transaction. The applier must not be restarted, because it might skip that transaction.
+func TestApplierStaysStoppedAfterLocalWrite(t *testing.T) {
+	p := newPrimary(t, servers.MariaDB, false)
+	r := newTestServer(t, servers.MariaDB, 2, p.creds)
 	ctx := t.Context()
-	if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+	if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the replica to have all", func() bool {
+	waitFor(t, "the replica to have all", func() bool {
 		return r.text(t, "SELECT @@GLOBAL.gtid_current_pos") == p.text(t, "SELECT @@GLOBAL.gtid_current_pos")
 	})
 	if err := r.db.Exec(ctx, "INSERT INTO shop.t VALUES (666)"); err != nil {
@@ -554,38 +551,38 @@ func TestOwnRow(t *testing.T) {
 	if err := p.db.Exec(ctx, "INSERT INTO shop.t VALUES (1)"); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the applier to stop", func() bool {
+	waitFor(t, "the applier to stop", func() bool {
 		st, err := r.db.Query(ctx, r.fl.ReplicaStatusQuery())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return len(st.Rows) == 1 && st.Map(0)["Last_SQL_Errno"] == "1950" && st.Map(0)["Slave_SQL_Running"] == "No"
 	})
-	if changed, err := r.rp.Follow(ctx, p.source()); changed || err == nil || !strings.Contains(err.Error(), "1950") {
+	if changed, err := r.rp.ReplicateFrom(ctx, p.source()); changed || err == nil || !strings.Contains(err.Error(), "1950") {
 		t.Errorf("it was started again: %v, %v", changed, err)
 	}
 }
 
-// TestAdjustSemiSync: commits begin to wait once a replica can acknowledge them, and go on waiting when it is lost.
+// TestAdjustSemiSync verifies that semi-sync is enabled once a replica can send ACKs, and stays enabled when the replica is lost.
 func TestAdjustSemiSync(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p := promoted(t, family, false)
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		p := newPrimary(t, flavorKind, false)
 		ctx := t.Context()
 		if changed, err := p.rp.AdjustSemiSync(ctx, true, false); !errors.Is(err, repl.ErrNoAckers) || changed {
 			t.Fatalf("without any replica: %v, %v", changed, err)
 		}
-		r := newSite(t, family, 2, p.creds)
-		if _, err := r.rp.Follow(ctx, p.source()); err != nil {
+		r := newTestServer(t, flavorKind, 2, p.creds)
+		if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 			t.Fatal(err)
 		}
-		until(t, "semi-sync to be turned on", func() bool {
+		waitFor(t, "semi-sync to be turned on", func() bool {
 			changed, err := p.rp.AdjustSemiSync(ctx, true, false)
 			if err != nil && !errors.Is(err, repl.ErrNoAckers) {
 				t.Fatal(err)
 			}
 			return changed
 		})
-		if err := p.db.Exec(ctx, shortTimeout(family)); err != nil {
+		if err := p.db.Exec(ctx, shortTimeout(flavorKind)); err != nil {
 			t.Fatal(err)
 		}
 		if changed, err := p.rp.AdjustSemiSync(ctx, true, false); err != nil || !changed {
@@ -594,8 +591,8 @@ func TestAdjustSemiSync(t *testing.T) {
 		if _, err := p.app(t).Exec(ctx, "INSERT INTO shop.t VALUES (1)"); err != nil {
 			t.Fatal(err)
 		}
-		for _, c := range []struct{ want, never, changed bool }{{true, false, false}, {false, false, false}, {false, true, true}, {false, true, false}} {
-			if changed, err := p.rp.AdjustSemiSync(ctx, c.want, c.never); err != nil || changed != c.changed {
+		for _, c := range []struct{ want, allowDisable, changed bool }{{true, false, false}, {false, false, false}, {false, true, true}, {false, true, false}} {
+			if changed, err := p.rp.AdjustSemiSync(ctx, c.want, c.allowDisable); err != nil || changed != c.changed {
 				t.Errorf("%+v: %v, %v", c, changed, err)
 			}
 		}
@@ -603,22 +600,22 @@ func TestAdjustSemiSync(t *testing.T) {
 }
 
 // shortTimeout makes commits fall back to asynchronous replication.
-func shortTimeout(family string) string {
-	if family == servers.MariaDB {
+func shortTimeout(flavorKind string) string {
+	if flavorKind == servers.MariaDB {
 		return "SET GLOBAL rpl_semi_sync_master_timeout=1000"
 	}
 	return "SET GLOBAL rpl_semi_sync_source_timeout=1000"
 }
 
-// TestReviveAcks: a receiver that connected without semi-sync, because its source had none yet, is made to acknowledge.
-func TestReviveAcks(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p := promoted(t, family, true)
-		r := newSite(t, family, 2, p.creds)
+// TestRestoreAcks verifies that a receiver that connected without semi-sync is restarted so that it sends ACKs.
+func TestRestoreAcks(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavorKind string) {
+		p := newPrimary(t, flavorKind, true)
+		r := newTestServer(t, flavorKind, 2, p.creds)
 		ctx := t.Context()
 		src := p.source()
 		src.Acks = false
-		if _, err := r.rp.Follow(ctx, src); err != nil {
+		if _, err := r.rp.ReplicateFrom(ctx, src); err != nil {
 			t.Fatal(err)
 		}
 		connected := func() bool {
@@ -628,16 +625,16 @@ func TestReviveAcks(t *testing.T) {
 			}
 			row := res.Map(0)
 			rs, state := r.fl.ParseReplicaStatus(row), row["Replica_IO_State"]+row["Slave_IO_State"]
-			// It says Yes before it has asked for the dump, and only that goes by whether it acknowledges.
+			// The receiver reports Yes before it requests the binlog dump, which is when semi-sync is negotiated.
 			return rs.Receiver != nil && *rs.Receiver == "Yes" && strings.HasSuffix(state, "to send event")
 		}
-		until(t, "the receiver to be connected without semi-sync", connected)
+		waitFor(t, "the receiver to be connected without semi-sync", connected)
 		res, err := r.db.Query(ctx, r.fl.SemiSyncVariablesQuery())
 		if err != nil {
 			t.Fatal(err)
 		}
 		semi := r.fl.DetectSemiSync(res.Pairs())
-		// Turned on behind the connection's back: it has no effect until the receiver connects anew.
+		// Enabling semi-sync has no effect until the receiver reconnects.
 		if err := r.db.Exec(ctx, semi.SetReplica(true)...); err != nil {
 			t.Fatal(err)
 		}
@@ -653,14 +650,14 @@ func TestReviveAcks(t *testing.T) {
 		if active() {
 			t.Fatal("it acknowledges already: the test proves nothing")
 		}
-		until(t, "the replica to acknowledge", func() bool {
-			if _, err := r.rp.Follow(ctx, src); err != nil {
+		waitFor(t, "the replica to acknowledge", func() bool {
+			if _, err := r.rp.ReplicateFrom(ctx, src); err != nil {
 				t.Fatal(err)
 			}
 			return active()
 		})
-		for _, c := range []struct{ acks, behind, changed bool }{{true, false, false}, {false, false, true}, {false, false, false}, {true, true, true}} {
-			if c.behind {
+		for _, c := range []struct{ acks, preset, changed bool }{{true, false, false}, {false, false, true}, {false, false, false}, {true, true, true}} {
+			if c.preset {
 				if err := r.db.Exec(ctx, semi.SetReplica(c.acks)...); err != nil {
 					t.Fatal(err)
 				}
@@ -668,9 +665,9 @@ func TestReviveAcks(t *testing.T) {
 			if changed, err := r.rp.SetAcks(ctx, c.acks); err != nil || changed != c.changed {
 				t.Fatalf("%+v: %v, %v", c, changed, err)
 			}
-			until(t, "the replica's part to be set", func() bool { return active() == c.acks && connected() })
+			waitFor(t, "the replica-side setting to take effect", func() bool { return active() == c.acks && connected() })
 		}
-		// While it connects, MySQL's receiver may end of such a change, and stay ended.
+		// Such a change can permanently stop a MySQL receiver that is still connecting.
 		for range 10 {
 			if err := r.db.Exec(ctx, append(semi.SetReplica(true), r.fl.StopReceiver(), r.fl.StartReceiver())...); err != nil {
 				t.Fatal(err)
@@ -678,19 +675,19 @@ func TestReviveAcks(t *testing.T) {
 			if _, err := r.rp.SetAcks(ctx, false); err != nil {
 				t.Fatal(err)
 			}
-			until(t, "the receiver to be connected without semi-sync", func() bool { return !active() && connected() })
+			waitFor(t, "the receiver to be connected without semi-sync", func() bool { return !active() && connected() })
 		}
 	})
 }
 
-func position(family string) string {
-	if family == servers.MariaDB {
+func positionVariable(flavorKind string) string {
+	if flavorKind == servers.MariaDB {
 		return "gtid_current_pos"
 	}
 	return "gtid_executed"
 }
 
-func holdReceiver(t *testing.T, p, r *site) {
+func holdReceiver(t *testing.T, p, r *testServer) {
 	t.Helper()
 	ctx := t.Context()
 	got, err := r.rp.StopReceiver(ctx)
@@ -699,22 +696,22 @@ func holdReceiver(t *testing.T, p, r *site) {
 	}
 	held := p.source()
 	held.HoldReceiver = true
-	if changed, err := r.rp.Follow(ctx, held); err != nil || changed {
+	if changed, err := r.rp.ReplicateFrom(ctx, held); err != nil || changed {
 		t.Fatalf("a held receiver was started: %v, %v", changed, err)
 	}
 	if err := p.db.Exec(ctx, "INSERT INTO shop.t VALUES (2)"); err != nil {
 		t.Fatal(err)
 	}
-	if reached, _, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL."+position(p.Family)), 200*time.Millisecond); err != nil || reached {
-		t.Fatalf("a replica without receiver went on: %v, %v", reached, err)
+	if reached, _, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL."+positionVariable(p.Flavor)), 200*time.Millisecond); err != nil || reached {
+		t.Fatalf("a replica advanced with its receiver stopped: %v, %v", reached, err)
 	}
 	if err := r.rp.StartReceiver(ctx); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// swap promotes the replica and makes the former primary follow it.
-func swap(t *testing.T, p, r *site) {
+// swapRoles promotes the replica and makes the former primary replicate from it.
+func swapRoles(t *testing.T, p, r *testServer) {
 	t.Helper()
 	ctx := t.Context()
 	d, err := p.rp.Demote(ctx, 0)
@@ -724,31 +721,31 @@ func swap(t *testing.T, p, r *site) {
 	if reached, at, err := r.rp.WaitPosition(ctx, d.Position, 10*time.Second); err != nil || !reached {
 		t.Fatalf("wait for %s: %v, at %s, %v", d.Position, reached, at, err)
 	}
-	if _, err := r.rp.Promote(ctx, repl.Reign{Term: 2, Alias: "zone1-2", Database: "shop", SemiSync: true}); err != nil {
+	if _, err := r.rp.Promote(ctx, repl.Promotion{Term: 2, Alias: "zone1-2", Database: "shop", SemiSync: true}); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.rp.Open(ctx); err != nil {
+	if err := r.rp.EnableWrites(ctx); err != nil {
 		t.Fatal(err)
 	}
-	reigns(t, r, 2)
-	if err := r.rp.ForgetSource(ctx); err != nil {
+	checkIsPrimary(t, r, 2)
+	if err := r.rp.ResetSource(ctx); err != nil {
 		t.Fatal(err)
 	}
 	if res, err := r.db.Query(ctx, r.fl.ReplicaStatusQuery()); err != nil || len(res.Rows) != 0 {
 		t.Errorf("a primary with a source: %v, %v", res, err)
 	}
-	reigns(t, r, 2)
-	if _, err := r.rp.Promote(ctx, repl.Reign{Term: 1, Alias: "zone1-2", Database: "shop"}); !errors.Is(err, repl.ErrRefused) {
+	checkIsPrimary(t, r, 2)
+	if _, err := r.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-2", Database: "shop"}); !errors.Is(err, repl.ErrRefused) {
 		t.Errorf("a promotion for an older term: %v", err)
 	}
-	if _, err := p.rp.Follow(ctx, r.source()); err != nil {
+	if _, err := p.rp.ReplicateFrom(ctx, r.source()); err != nil {
 		t.Fatal(err)
 	}
 	c := r.app(t)
 	if _, err := c.Exec(ctx, "INSERT INTO shop.t VALUES (3)"); err != nil {
 		t.Fatalf("a write that the former primary acknowledges: %v", err)
 	}
-	pos := r.text(t, "SELECT @@GLOBAL."+position(r.Family))
+	pos := r.text(t, "SELECT @@GLOBAL."+positionVariable(r.Flavor))
 	if reached, at, err := p.rp.WaitPosition(ctx, pos, 10*time.Second); err != nil || !reached {
 		t.Fatalf("the former primary does not reach %s: at %s, %v", pos, at, err)
 	}

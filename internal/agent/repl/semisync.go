@@ -13,17 +13,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// Settings reads the semi-sync settings of a server. The zero value is ready, and safe for concurrent use.
-type Settings struct {
-	family atomic.Pointer[flavor.SemiSync]
+// SemiSyncReader reads the semi-sync settings of a server. The zero value is ready, and safe for concurrent use.
+type SemiSyncReader struct {
+	plugin atomic.Pointer[flavor.SemiSync]
 }
 
-// Read returns what the settings are called, nil if the server has none, and their values by name. It looks for them only until their names
-// are known, which costs the server more than all else that an agent asks.
-func (s *Settings) Read(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (family *flavor.SemiSync, values map[string]string, err error) {
-	if family = s.family.Load(); family != nil {
-		if res, err := db.Query(ctx, family.VariablesQuery()); err == nil && len(res.Rows) == 1 {
-			return family, res.Map(0), nil
+// Read returns the server's semi-sync variable names and their values. plugin is nil if the server has no semi-sync. The names are cached, because discovering them costs the server more than all of the agent's other queries.
+func (s *SemiSyncReader) Read(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (plugin *flavor.SemiSync, values map[string]string, err error) {
+	if plugin = s.plugin.Load(); plugin != nil {
+		if res, err := db.Query(ctx, plugin.VariablesQuery()); err == nil && len(res.Rows) == 1 {
+			return plugin, res.Map(0), nil
 		}
 	}
 	res, err := db.Query(ctx, fl.SemiSyncVariablesQuery())
@@ -31,221 +30,210 @@ func (s *Settings) Read(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (fam
 		return nil, nil, fmt.Errorf("read the semi-sync settings: %w", err)
 	}
 	values = res.Pairs()
-	family = fl.DetectSemiSync(values)
-	s.family.Store(family)
-	return family, values, nil
+	plugin = fl.DetectSemiSync(values)
+	s.plugin.Store(plugin)
+	return plugin, values, nil
 }
 
-// semiSync reads both sides of semi-sync; family is nil if the server has none.
-func (r *Repl) semiSync(ctx context.Context) (family *flavor.SemiSync, st flavor.SemiSyncStatus, err error) {
-	family, values, err := r.settings.Read(ctx, r.db, r.fl)
-	if err != nil || family == nil {
+// semiSync reads the source and replica semi-sync settings. plugin is nil if the server has no semi-sync.
+func (r *Repl) semiSync(ctx context.Context) (plugin *flavor.SemiSync, st flavor.SemiSyncStatus, err error) {
+	plugin, values, err := r.settings.Read(ctx, r.db, r.fl)
+	if err != nil || plugin == nil {
 		return nil, st, err
 	}
-	return family, family.ParseSemiSync(values, nil), nil
+	return plugin, plugin.ParseSemiSync(values, nil), nil
 }
 
-// ErrNoAckers says that commits are to wait for an acknowledgement and that no replica is connected to give one.
-var ErrNoAckers = errors.New("no replica is connected that acknowledges commits")
+// ErrNoAckers means that semi-sync cannot be enabled because no connected replica sends ACKs.
+var ErrNoAckers = errors.New("no semi-sync replica is connected")
 
-// AdjustSemiSync follows a change of policy on an open primary, and mends settings by which it would answer too soon. Commits
-// wait from now on if that is wanted and a replica is there to acknowledge them, else it fails with ErrNoAckers. They stop
-// waiting only if never says that nobody wants it: turning semi-sync off answers those that wait now, which the mere loss of
-// replicas must not do.
-func (r *Repl) AdjustSemiSync(ctx context.Context, want, never bool) (changed bool, err error) {
-	family, st, err := r.semiSync(ctx)
+// AdjustSemiSync applies the durability policy to a writable primary, and repairs settings that would let commits succeed without an ACK. If want is true it enables semi-sync, or returns ErrNoAckers if no semi-sync replica is connected. It disables semi-sync only if allowDisable is true. Disabling reports success for all waiting commits, which must not happen merely because replicas were lost.
+func (r *Repl) AdjustSemiSync(ctx context.Context, want, allowDisable bool) (changed bool, err error) {
+	plugin, st, err := r.semiSync(ctx)
 	switch {
-	case err != nil || family == nil || st.SourceEnabled == nil:
+	case err != nil || plugin == nil || st.SourceEnabled == nil:
 		return false, err
 	case want && *st.SourceEnabled:
 		if st.Lossless() != fact.False {
 			return false, nil
 		}
-		return true, wrap("let commits wait for as long as it takes", r.db.Exec(ctx, family.EnableSource(1)...))
+		return true, wrap("restore lossless semi-sync settings", r.db.Exec(ctx, plugin.EnableSource(1)...))
 	case want:
-		return r.enableSource(ctx, family)
-	case *st.SourceEnabled && never && !r.foreign:
-		return true, wrap("turn semi-sync off", r.db.Exec(ctx, family.DisableSource()...))
+		return r.enableSource(ctx, plugin)
+	case *st.SourceEnabled && allowDisable && !r.adopted:
+		return true, wrap("turn semi-sync off", r.db.Exec(ctx, plugin.DisableSource()...))
 	}
 	return false, nil
 }
 
-// enableSource lets commits wait if a replica is connected that acknowledges: it counts as soon as its own side is on, even before
-// the source's side is.
-func (r *Repl) enableSource(ctx context.Context, family *flavor.SemiSync) (changed bool, err error) {
-	if has, err := r.hasAcker(ctx, family); err != nil || !has {
+// enableSource enables source-side semi-sync if a semi-sync replica is connected. A replica is counted as soon as its own side is enabled, even before the source's side is.
+func (r *Repl) enableSource(ctx context.Context, plugin *flavor.SemiSync) (changed bool, err error) {
+	if has, err := r.hasAcker(ctx, plugin); err != nil || !has {
 		return false, cmp.Or(err, ErrNoAckers)
 	}
-	return true, wrap("turn semi-sync on", r.db.Exec(ctx, family.EnableSource(1)...))
+	return true, wrap("turn semi-sync on", r.db.Exec(ctx, plugin.EnableSource(1)...))
 }
 
-func (r *Repl) hasAcker(ctx context.Context, family *flavor.SemiSync) (bool, error) {
+func (r *Repl) hasAcker(ctx context.Context, plugin *flavor.SemiSync) (bool, error) {
 	res, err := r.db.Query(ctx, r.fl.SemiSyncStatusQuery())
 	if err != nil {
-		return false, fmt.Errorf("read the state of semi-sync: %w", err)
+		return false, fmt.Errorf("read the semi-sync status: %w", err)
 	}
-	return family.ParseSemiSync(nil, res.Pairs()).HasAckers(1) == fact.True, nil
+	return plugin.ParseSemiSync(nil, res.Pairs()).HasAckers(1) == fact.True, nil
 }
 
-// awaitAcker waits until a replica is connected that acknowledges, for a moment. A source that is turned on before hears its first one
-// only after a second, since that is how long its receiver of acknowledgements waits for those that it knows; and without one
-// no commit ends anyway.
-func (r *Repl) awaitAcker(ctx context.Context, family *flavor.SemiSync) error {
-	if family == nil {
+// awaitAcker waits up to ackerWaitTimeout for a semi-sync replica to connect. If the source side were enabled first, the first ACK would be delayed by a second, which is how long the ACK receiver thread polls the replicas it already knows. No commit can complete without a replica anyway.
+func (r *Repl) awaitAcker(ctx context.Context, plugin *flavor.SemiSync) error {
+	if plugin == nil {
 		return nil
 	}
-	for end := time.Now().Add(ackerTime); ; {
-		has, err := r.hasAcker(ctx, family)
+	for end := time.Now().Add(ackerWaitTimeout); ; {
+		has, err := r.hasAcker(ctx, plugin)
 		if err != nil || has || time.Now().After(end) {
 			return err
 		}
-		if err := sleep(ctx, poll); err != nil {
+		if err := sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// ackerTime is how long a new primary stays closed, also to those who only read, until there is somebody to acknowledge its commits.
-const ackerTime = 250 * time.Millisecond
+// ackerWaitTimeout is how long a new primary stays fenced, even for reads, while it waits for a semi-sync replica.
+const ackerWaitTimeout = 250 * time.Millisecond
 
-// sides are the server's semi-sync settings; family is nil if it has none.
-type sides struct {
-	family *flavor.SemiSync
+// semiSyncState holds the server's semi-sync settings. plugin is nil if the server has no semi-sync.
+type semiSyncState struct {
+	plugin *flavor.SemiSync
 	flavor.SemiSyncStatus
 }
 
-func (r *Repl) sides(ctx context.Context) (sides, error) {
-	family, st, err := r.semiSync(ctx)
-	return sides{family, st}, err
+func (r *Repl) readSemiSyncState(ctx context.Context) (semiSyncState, error) {
+	plugin, st, err := r.semiSync(ctx)
+	return semiSyncState{plugin, st}, err
 }
 
-// setSides turns the sides of semi-sync on or off where they differ; toggled says that the replica's was, which takes
-// effect when the receiver starts anew.
-func (r *Repl) setSides(ctx context.Context, source, replica bool) (toggled bool, err error) {
-	now, err := r.sides(ctx)
+// setSemiSync enables or disables source-side and replica-side semi-sync. toggled reports whether the replica side changed, which takes effect when the receiver restarts.
+func (r *Repl) setSemiSync(ctx context.Context, source, replica bool) (toggled bool, err error) {
+	current, err := r.readSemiSyncState(ctx)
 	if err != nil {
 		return false, err
 	}
-	return r.turn(ctx, now, source, replica)
+	return r.applySemiSync(ctx, current, source, replica)
 }
 
-// turn is setSides for who knows how they are.
-func (r *Repl) turn(ctx context.Context, now sides, source, replica bool) (toggled bool, err error) {
-	if now.family == nil {
+// applySemiSync is like setSemiSync for a caller that has already read the current settings.
+func (r *Repl) applySemiSync(ctx context.Context, current semiSyncState, source, replica bool) (toggled bool, err error) {
+	if current.plugin == nil {
 		if source || replica {
-			return false, fmt.Errorf("semi-sync is wanted and the server does not have it: %w", ErrRefused)
+			return false, fmt.Errorf("semi-sync is required but not installed on the server: %w", ErrRefused)
 		}
 		return false, nil
 	}
-	var do []string
+	var statements []string
 	switch {
 	case source:
-		do = now.family.EnableSource(1)
-	case is(now.SourceEnabled) && !r.foreign:
-		do = now.family.DisableSource()
+		statements = current.plugin.EnableSource(1)
+	case isTrue(current.SourceEnabled) && !r.adopted:
+		statements = current.plugin.DisableSource()
 	}
-	if now.ReplicaEnabled == nil || *now.ReplicaEnabled != replica {
-		do = append(do, now.family.SetReplica(replica)...)
+	if current.ReplicaEnabled == nil || *current.ReplicaEnabled != replica {
+		statements = append(statements, current.plugin.SetReplica(replica)...)
 		toggled = true
 	}
-	if err := r.db.Exec(ctx, do...); err != nil {
+	if err := r.db.Exec(ctx, statements...); err != nil {
 		return false, fmt.Errorf("set semi-sync: %w", err)
 	}
 	return toggled, nil
 }
 
-// SetAcks lets a replica acknowledge commits, or no longer. A receiver that runs or connects does so anew where it must for that to take
-// effect, unless that could lose what it has received and not applied: then it fails with ErrRefused, and is to be tried again. A
-// receiver that is stopped is left alone.
+// SetAcks sets whether the replica sends semi-sync ACKs. It restarts a running or connecting receiver if the change requires that. If the restart could lose unapplied transactions, it returns ErrRefused and the caller should retry. A stopped receiver stays stopped.
 func (r *Repl) SetAcks(ctx context.Context, acks bool) (changed bool, err error) {
-	toggled, err := r.setSides(ctx, false, acks)
+	toggled, err := r.setSemiSync(ctx, false, acks)
 	if err != nil {
 		return false, err
 	}
-	link, err := r.link(ctx)
-	if err != nil || !toggled && (!link.running || link.acks == nil || *link.acks == acks) || !link.running && !link.connecting {
+	state, err := r.readReceiverState(ctx)
+	if err != nil || !toggled && (!state.running || state.acks == nil || *state.acks == acks) || !state.running && !state.connecting {
 		return toggled, err
 	}
-	if !link.idle {
-		return toggled, fmt.Errorf("the receiver cannot connect anew, for the change to take effect, before all that it received is applied: %w", ErrRefused)
+	if !state.safeToReconnect {
+		return toggled, fmt.Errorf("cannot restart the receiver for the semi-sync change until the relay log is applied: %w", ErrRefused)
 	}
 	return true, r.reconnect(ctx)
 }
 
-// reviveAcks connects a receiver anew that should acknowledge and does not: it may have connected before its source had
-// semi-sync, and stays asynchronous for as long as that connection lives. It is tried less and less often, since the
-// source may have it off on purpose.
-func (r *Repl) reviveAcks(ctx context.Context) (changed bool, err error) {
-	link, err := r.link(ctx)
-	if err != nil || !link.running || !link.idle || link.acks == nil || !r.mayRevive(*link.acks) {
+// restoreAcks restarts a receiver that should send ACKs but does not. A receiver that connected before its source had semi-sync stays asynchronous until it reconnects. Attempts back off, because semi-sync may be disabled on the source on purpose.
+func (r *Repl) restoreAcks(ctx context.Context) (changed bool, err error) {
+	state, err := r.readReceiverState(ctx)
+	if err != nil || !state.running || !state.safeToReconnect || state.acks == nil || !r.ackRetryDue(*state.acks) {
 		return false, err
 	}
 	return true, r.reconnect(ctx)
 }
 
-// link is a replica's connection to its source.
-type link struct {
+// receiverState describes a replica's connection to its source.
+type receiverState struct {
 	running bool
-	// connecting says that it is being made, or that the last change of semi-sync has ended it.
+	// connecting is true if the receiver is connecting, or was stopped by the last semi-sync change.
 	connecting bool
-	// acks says whether it acknowledges; nil if that is not known.
+	// acks is true if the receiver sends ACKs. It is nil if that is unknown.
 	acks *bool
-	// idle says that connecting anew loses nothing.
-	idle bool
+	// safeToReconnect is true if a reconnect loses no received transactions.
+	safeToReconnect bool
 }
 
-func (r *Repl) link(ctx context.Context) (link, error) {
+func (r *Repl) readReceiverState(ctx context.Context) (receiverState, error) {
 	rs, configured, err := r.status(ctx)
 	if err != nil || !configured {
-		return link{}, err
+		return receiverState{}, err
 	}
 	res, err := r.db.Query(ctx, r.fl.SemiSyncStatusQuery())
 	if err != nil {
-		return link{}, fmt.Errorf("read the state of semi-sync: %w", err)
+		return receiverState{}, fmt.Errorf("read the semi-sync status: %w", err)
 	}
 	receiver := text(rs.Receiver)
-	l := link{running: receiver == "Yes", connecting: receiver != "Yes" && receiver != "No", idle: r.idle(rs)}
+	l := receiverState{running: receiver == "Yes", connecting: receiver != "Yes" && receiver != "No", safeToReconnect: r.canReconnect(rs)}
 	if receiver == "No" {
-		l.connecting = flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Passing
+		l.connecting = flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Transient
 	}
-	family, _, err := r.semiSync(ctx)
-	if err == nil && family != nil {
-		l.acks = family.ParseSemiSync(nil, res.Pairs()).ReplicaActive
+	plugin, _, err := r.semiSync(ctx)
+	if err == nil && plugin != nil {
+		l.acks = plugin.ParseSemiSync(nil, res.Pairs()).ReplicaActive
 	}
 	return l, err
 }
 
-// idle says that a receiver can connect anew and nothing is lost that was received.
-func (r *Repl) idle(rs flavor.ReplicaStatus) bool {
-	return r.fl.Has(flavor.KeepsReceived) || rs.Received != nil && text(rs.Received) == text(rs.Applied)
+// canReconnect reports whether the receiver can be restarted without losing received transactions.
+func (r *Repl) canReconnect(rs flavor.ReplicaStatus) bool {
+	return r.fl.Has(flavor.KeepsRelayLog) || rs.Received != nil && text(rs.Received) == text(rs.Applied)
 }
 
 func (r *Repl) reconnect(ctx context.Context) error {
-	return wrap("connect the receiver anew", r.db.Exec(ctx, r.fl.StopReceiver(), r.fl.StartReceiver()))
+	return wrap("restart the receiver", r.db.Exec(ctx, r.fl.StopReceiver(), r.fl.StartReceiver()))
 }
 
-// Pauses between two attempts of reviveAcks.
+// Backoff limits of restoreAcks.
 const (
-	reviveFirst = 2 * time.Second
-	reviveMost  = time.Minute
+	minAckRetryDelay = 2 * time.Second
+	maxAckRetryDelay = time.Minute
 )
 
-func (r *Repl) mayRevive(active bool) bool {
+func (r *Repl) ackRetryDue(active bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
 	switch {
 	case active:
-		r.revivePause, r.reviveAt = reviveFirst, time.Time{}
+		r.ackRetryDelay, r.ackRetryAt = minAckRetryDelay, time.Time{}
 		return false
-	case r.reviveAt.IsZero(): // seen for the first time: it may be connecting
-		r.revivePause = max(r.revivePause, reviveFirst)
-		r.reviveAt = now.Add(r.revivePause)
+	case r.ackRetryAt.IsZero(): // seen for the first time: it may be connecting
+		r.ackRetryDelay = max(r.ackRetryDelay, minAckRetryDelay)
+		r.ackRetryAt = now.Add(r.ackRetryDelay)
 		return false
-	case now.Before(r.reviveAt):
+	case now.Before(r.ackRetryAt):
 		return false
 	}
-	r.revivePause = min(2*r.revivePause, reviveMost)
-	r.reviveAt = now.Add(r.revivePause)
+	r.ackRetryDelay = min(2*r.ackRetryDelay, maxAckRetryDelay)
+	r.ackRetryAt = now.Add(r.ackRetryDelay)
 	return true
 }

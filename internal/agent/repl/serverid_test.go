@@ -9,47 +9,46 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// drawer stands for whoever starts a server, and counts the ids that it has drawn.
-type drawer struct{ drawn uint32 }
+// fakeIdentity implements repl.Identity and counts the calls to Renumber.
+type fakeIdentity struct{ renumbered uint32 }
 
-func (d *drawer) Starts() uint64            { return 0 }
-func (d *drawer) Renumber() (uint32, error) { d.drawn++; return 1000 + d.drawn, nil }
+func (d *fakeIdentity) Starts() uint64            { return 0 }
+func (d *fakeIdentity) Renumber() (uint32, error) { d.renumbered++; return 1000 + d.renumbered, nil }
 
-// TestUnbegunSource: a server does not count on lacking nothing of a source that has not begun its reign. It takes another id and follows, unless its own writes are
-// told by the present one.
-func TestUnbegunSource(t *testing.T) {
-	both(t, func(t *testing.T, family string) {
-		p, r := replicated(t, family)
-		ctx, ids, query := t.Context(), new(drawer), "SELECT @@GLOBAL."+position(family)
+// TestSourceWithoutTermMarker verifies that a server takes a new server_id before it replicates from a source that has not begun its term. It waits instead if the current server_id is needed to identify its own writes.
+func TestSourceWithoutTermMarker(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		p, r := newPrimaryAndReplica(t, flavor)
+		ctx, ids, query := t.Context(), new(fakeIdentity), "SELECT @@GLOBAL."+positionVariable(flavor)
 		if err := p.rp.Fence(ctx); err != nil {
 			t.Fatal(err)
 		}
 		has := p.text(t, query)
-		until(t, "the replica to have all", func() bool { return r.text(t, query) == has })
-		if err := r.rp.ForgetSource(ctx); err != nil {
+		waitFor(t, "the replica to have all", func() bool { return r.text(t, query) == has })
+		if err := r.rp.ResetSource(ctx); err != nil {
 			t.Fatal(err)
 		}
-		p.rp.Identified(ids)
+		p.rp.WithIdentity(ids)
 		src := r.source()
 		src.Term = 2
-		if family == servers.MariaDB {
-			if _, err := p.rp.Follow(ctx, src); !errors.Is(err, repl.ErrRefused) || !strings.Contains(err.Error(), "has not begun") || ids.drawn != 0 {
-				t.Fatalf("it has drawn %d ids: %v", ids.drawn, err)
+		if flavor == servers.MariaDB {
+			if _, err := p.rp.ReplicateFrom(ctx, src); !errors.Is(err, repl.ErrRefused) || !strings.Contains(err.Error(), "has not begun") || ids.renumbered != 0 {
+				t.Fatalf("renumbered %d times: %v", ids.renumbered, err)
 			}
-			src.Aside = true // as in an emergency, where the source never begins it
+			src.Temporary = true // as in an emergency reparent, where this source is never promoted
 		}
 		for range 2 {
-			if _, err := p.rp.Follow(ctx, src); err != nil || p.text(t, "SELECT @@GLOBAL.server_id") != "1001" || p.text(t, query) != has {
-				t.Fatalf("it has drawn %d ids, and is at %s instead of %s: %v", ids.drawn, p.text(t, query), has, err)
+			if _, err := p.rp.ReplicateFrom(ctx, src); err != nil || p.text(t, "SELECT @@GLOBAL.server_id") != "1001" || p.text(t, query) != has {
+				t.Fatalf("renumbered %d times, position %s, want %s: %v", ids.renumbered, p.text(t, query), has, err)
 			}
 		}
 	})
 }
 
-// TestNewAgentKeepsReceived: an agent that begins beside a replica of MariaDB whose source is gone leaves it what it has received and not applied.
+// TestNewAgentKeepsReceived verifies that a restarted agent preserves the relay log of a MariaDB replica whose source is down.
 func TestNewAgentKeepsReceived(t *testing.T) {
-	p, r := replicated(t, servers.MariaDB)
-	ctx, ids := t.Context(), new(drawer)
+	p, r := newPrimaryAndReplica(t, servers.MariaDB)
+	ctx, ids := t.Context(), new(fakeIdentity)
 	if err := r.db.Exec(ctx, "STOP SLAVE", "CHANGE MASTER TO MASTER_DELAY=3600", "START SLAVE"); err != nil {
 		t.Fatal(err)
 	}
@@ -57,21 +56,21 @@ func TestNewAgentKeepsReceived(t *testing.T) {
 		t.Fatal(err)
 	}
 	has := p.text(t, "SELECT @@GLOBAL.gtid_current_pos")
-	says := func(column string) string {
+	statusColumn := func(column string) string {
 		res, err := r.db.Query(ctx, r.fl.ReplicaStatusQuery())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return res.Map(0)[column]
 	}
-	until(t, "the row to be received", func() bool { return says("Gtid_IO_Pos") == has })
+	waitFor(t, "the row to be received", func() bool { return statusColumn("Gtid_IO_Pos") == has })
 	if _, err := r.rp.StopReceiver(ctx); err != nil {
 		t.Fatal(err)
 	}
 	p.Kill()
 	src := p.source()
 	src.Term = 2
-	if _, err := r.rp.Identified(ids).Follow(ctx, src); err != nil || ids.drawn != 0 || says("Slave_SQL_Running") != "Yes" || says("Gtid_IO_Pos") != has {
-		t.Errorf("it has drawn %d ids, has received %s of %s, and its applier says %s: %v", ids.drawn, says("Gtid_IO_Pos"), has, says("Slave_SQL_Running"), err)
+	if _, err := r.rp.WithIdentity(ids).ReplicateFrom(ctx, src); err != nil || ids.renumbered != 0 || statusColumn("Slave_SQL_Running") != "Yes" || statusColumn("Gtid_IO_Pos") != has {
+		t.Errorf("renumbered %d times, received %s of %s, applier running %s: %v", ids.renumbered, statusColumn("Gtid_IO_Pos"), has, statusColumn("Slave_SQL_Running"), err)
 	}
 }

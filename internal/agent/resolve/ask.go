@@ -12,33 +12,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// errUndecided says that the coordinator's own transaction is in the middle of its commit.
+// errUndecided means that the coordinator's transaction is in the middle of its commit.
 var errUndecided = errors.New("the coordinator is committing")
 
-// coordinatorWait is how long an abort waits for the coordinator's transaction, which may be committing.
-const coordinatorWait = 2 * time.Second
+// coordinatorLockTimeout is how long an abort waits for the coordinator's transaction, which may be committing.
+const coordinatorLockTimeout = 2 * time.Second
 
-// ask learns a transaction's decision from its coordinator's shard. If there is none, it makes it abort. What it returns
-// lasts: it is acknowledged as far as that shard's durability goes, and the connection of an aborted
-// transaction is ended on the coordinator's server.
-func (r *Resolver) ask(ctx context.Context, h *head) (redo.Verdict, error) {
+// resolveDecision returns a transaction's decision from the coordinator's shard, and records an abort if there is none. The result is durable under that shard's durability policy. For an aborted transaction, it also kills the connection on the coordinator's server.
+func (r *Resolver) resolveDecision(ctx context.Context, h *header) (redo.Decision, error) {
 	v, err := r.decide(ctx, h)
 	if ctx.Err() == nil {
-		r.heard(h.coordinator, err == nil || errors.Is(err, errUndecided))
+		r.recordReachability(h.coordinator, err == nil || errors.Is(err, errUndecided))
 	}
 	return v, err
 }
 
-// decide is ask without a memory of who answers.
-func (r *Resolver) decide(ctx context.Context, h *head) (redo.Verdict, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Times.Ask)
+// decide implements resolveDecision without recording the shard's reachability.
+func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
 	defer cancel()
-	c, closed, err := r.dialShard(ctx, h.coordinator)
+	c, accountLocked, err := r.dialShard(ctx, h.coordinator)
 	if err != nil {
 		return "", err
 	}
 	defer c.Close()
-	v, err := decision(ctx, c, h.txnID)
+	v, err := readDecision(ctx, c, h.txnID)
 	if err != nil {
 		return "", fmt.Errorf("read the decision of %s on %s: %w", h.txnID, h.coordinator, err)
 	}
@@ -47,8 +45,8 @@ func (r *Resolver) decide(ctx context.Context, h *head) (redo.Verdict, error) {
 	} else if v == redo.Commit {
 		err = barrier(ctx, c)
 	}
-	if err == nil && v == redo.Abort && !closed { // else it has ended long ago
-		err = endConnection(ctx, c, h)
+	if err == nil && v == redo.Abort && !accountLocked { // locking the account already killed the connection
+		err = killCoordinatorConn(ctx, c, h)
 	}
 	if err != nil {
 		return "", fmt.Errorf("decide %s on %s: %w", h.txnID, h.coordinator, err)
@@ -56,35 +54,34 @@ func (r *Resolver) decide(ctx context.Context, h *head) (redo.Verdict, error) {
 	return v, nil
 }
 
-// dialShard connects to a shard's primary as applications do, so that a server that does not reign refuses writes. One whose rows other shards have by now is closed to applications, and
-// knows what it has decided all the same: it lets change streams in, for which the same holds.
-func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn, closed bool, err error) {
+// dialShard connects to a shard's primary with the application account, so that a stale primary rejects writes. A shard whose data has moved to other shards locks that account but still holds its decisions. In that case it uses the stream account, which read_only restricts in the same way.
+func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn, accountLocked bool, err error) {
 	addr, err := r.cfg.Shards.Primary(ctx, shard)
 	if err != nil {
 		return nil, false, fmt.Errorf("find the primary of %s: %w", shard, err)
 	}
-	c, err = dial(ctx, "tcp", addr, r.cfg.App, coordinatorWait)
+	c, err = dial(ctx, "tcp", addr, r.cfg.App, coordinatorLockTimeout)
 	if err != nil && flavor.IsAccountLocked(errno(err)) {
-		c, err = dial(ctx, "tcp", addr, r.cfg.Stream, coordinatorWait)
+		c, err = dial(ctx, "tcp", addr, r.cfg.Stream, coordinatorLockTimeout)
 		return c, true, err
 	}
 	return c, false, err
 }
 
-func decision(ctx context.Context, c *client.Conn, txnID string) (redo.Verdict, error) {
+func readDecision(ctx context.Context, c *client.Conn, txnID string) (redo.Decision, error) {
 	rows, err := query(ctx, c, redo.SelectDecision(txnID))
 	if err != nil || len(rows) == 0 {
 		return "", err
 	}
-	return redo.Verdict(rows[0][0]), nil
+	return redo.Decision(rows[0][0]), nil
 }
 
-// abort decides against the transaction, unless it was decided meanwhile.
-func abort(ctx context.Context, c *client.Conn, h *head) (redo.Verdict, error) {
-	_, err := c.Exec(ctx, redo.Decide(h.txnID, redo.Abort, []string{h.coordinator, h.participant}))
+// abort records an abort decision. If a decision was recorded concurrently, it returns that one.
+func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error) {
+	_, err := c.Exec(ctx, redo.InsertDecision(h.txnID, redo.Abort, []string{h.coordinator, h.participant}))
 	switch errno(err) {
 	case errDuplicate:
-		v, err := decision(ctx, c, h.txnID)
+		v, err := readDecision(ctx, c, h.txnID)
 		if err == nil && v == redo.Commit {
 			err = barrier(ctx, c)
 		}
@@ -98,7 +95,7 @@ func abort(ctx context.Context, c *client.Conn, h *head) (redo.Verdict, error) {
 	return redo.Abort, err
 }
 
-// barrier returns once all that the server has shown so far is acknowledged.
+// barrier waits until every commit that is visible on the server has received its semi-sync ACK.
 func barrier(ctx context.Context, c *client.Conn) error {
 	for _, sql := range redo.Barrier("barrier-" + rand.Text()) {
 		if _, err := c.Exec(ctx, sql); err != nil {
@@ -108,12 +105,11 @@ func barrier(ctx context.Context, c *client.Conn) error {
 	return nil
 }
 
-// endConnection ends the coordinator's transaction if a stopped gateway still holds it open. It can't commit any more,
-// but it has its locks.
-func endConnection(ctx context.Context, c *client.Conn, h *head) error {
+// killCoordinatorConn kills the coordinator's transaction if a stalled gateway still has it open. The transaction can no longer commit but still holds its locks.
+func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
 	rows, err := query(ctx, c, redo.SelectTransaction(h.coordConnID, h.ageNow().Microseconds()))
 	if err != nil {
-		return fmt.Errorf("look for the coordinator's transaction: %w", err)
+		return fmt.Errorf("find the coordinator's transaction: %w", err)
 	}
 	if len(rows) == 0 {
 		return nil
@@ -124,22 +120,22 @@ func endConnection(ctx context.Context, c *client.Conn, h *head) error {
 	for {
 		rows, err := query(ctx, c, redo.SelectSessions([]uint64{h.coordConnID}))
 		if err != nil {
-			return fmt.Errorf("look for the coordinator's connection: %w", err)
+			return fmt.Errorf("find the coordinator's connection: %w", err)
 		}
 		if len(rows) == 0 {
 			return nil
 		}
-		if !pause(ctx, gonePause) {
-			return fmt.Errorf("wait for the end of the coordinator's connection: %w", ctx.Err())
+		if !sleep(ctx, killPollInterval) {
+			return fmt.Errorf("wait for the coordinator's connection to close: %w", ctx.Err())
 		}
 	}
 }
 
-// gonePause is between two looks for a connection that was killed; it goes within milliseconds.
-const gonePause = 10 * time.Millisecond
+// killPollInterval is the interval between checks for a killed connection, which normally exits within milliseconds.
+const killPollInterval = 10 * time.Millisecond
 
-// pause waits and says whether to go on.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -11,101 +11,100 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// maxOld bounds the decisions that are looked at in one go.
-const maxOld = 100
+// gcBatchSize limits the decisions examined in one pass.
+const gcBatchSize = 100
 
 type oldDecision struct {
 	txnID        string
 	participants []string
 }
 
-// keepCollecting collects while the server is an open primary, until ctx ends. It runs beside the looks for records, which must
-// not wait for the shards that it asks.
-func (r *Resolver) keepCollecting(ctx context.Context) {
-	for pause(ctx, r.cfg.Times.Collect) {
+// gcLoop deletes old decisions while the server is the writable primary, until ctx is done. It runs separately so that polling for redo records never waits for other shards.
+func (r *Resolver) gcLoop(ctx context.Context) {
+	for sleep(ctx, r.cfg.Timings.Collect) {
 		if !r.isOpen() {
 			continue
 		}
-		if err := r.collect(ctx); err != nil && ctx.Err() == nil {
+		if err := r.collectDecisions(ctx); err != nil && ctx.Err() == nil {
 			r.cfg.Log.Info("decisions_kept", "error", err)
 		}
 	}
 }
 
-// collect forgets old decisions that no participant can ask for any more. A shard that cannot be asked keeps its own.
-func (r *Resolver) collect(ctx context.Context) error {
+// collectDecisions deletes old decisions that no participant still needs. Decisions that involve an unreachable shard are kept.
+func (r *Resolver) collectDecisions(ctx context.Context) error {
 	c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	local := func(sql string) ([][]string, error) {
-		ctx, cancel := context.WithTimeout(ctx, localTime)
+		ctx, cancel := context.WithTimeout(ctx, localTimeout)
 		defer cancel()
 		return query(ctx, c, sql)
 	}
 	seconds := func(d time.Duration) int { return int(d / time.Second) }
-	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Times.KeepCommit), seconds(r.cfg.Times.KeepAbort), maxOld))
+	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Timings.KeepCommit), seconds(r.cfg.Timings.KeepAbort), gcBatchSize))
 	if err != nil {
-		return fmt.Errorf("look for old decisions: %w", err)
+		return fmt.Errorf("list old decisions: %w", err)
 	}
 	old := make([]oldDecision, len(rows))
-	ask := map[string][]string{}
+	txnsByShard := map[string][]string{}
 	for i, row := range rows {
 		old[i] = oldDecision{row[0], strings.Split(row[2], ",")}
 		for _, p := range old[i].participants[1:] {
-			ask[p] = append(ask[p], row[0])
+			txnsByShard[p] = append(txnsByShard[p], row[0])
 		}
 	}
 	clean, gone := map[string]map[string]bool{}, map[string]bool{}
-	for shard, ids := range ask {
-		free, err := r.without(ctx, shard, ids)
+	for shard, ids := range txnsByShard {
+		resolved, err := r.resolvedOn(ctx, shard, ids)
 		switch {
 		case errors.Is(err, ErrNoShard):
 			gone[shard] = true
 		case err != nil:
 			r.cfg.Log.Info("decisions_kept", "shard", shard, "error", err)
 		default:
-			clean[shard] = free
+			clean[shard] = resolved
 		}
 	}
-	forgotten := 0
+	deleted := 0
 	for _, d := range old {
-		if !forgettable(d.txnID, d.participants, clean, gone) {
+		if !canDeleteDecision(d.txnID, d.participants, clean, gone) {
 			continue
 		}
-		if _, err := local(redo.Forget(d.txnID)); err != nil {
-			return fmt.Errorf("forget the decision of %s: %w", d.txnID, err)
+		if _, err := local(redo.DeleteDecision(d.txnID)); err != nil {
+			return fmt.Errorf("delete the decision of %s: %w", d.txnID, err)
 		}
-		forgotten++
+		deleted++
 	}
-	if forgotten > 0 {
-		r.cfg.Log.Info("decisions_forgotten", "count", forgotten)
+	if deleted > 0 {
+		r.cfg.Log.Info("decisions_forgotten", "count", deleted)
 	}
 	return nil
 }
 
-// without asks a shard's primary which transactions it has no record of; that answer lasts.
-func (r *Resolver) without(ctx context.Context, shard string, ids []string) (map[string]bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Times.Ask)
+// resolvedOn returns the transactions among ids that have no redo record on a shard's primary. The result is durable across a failover.
+func (r *Resolver) resolvedOn(ctx context.Context, shard string, ids []string) (map[string]bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
 	defer cancel()
 	c, _, err := r.dialShard(ctx, shard)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	free := make(map[string]bool, len(ids))
+	resolved := make(map[string]bool, len(ids))
 	for _, id := range ids {
 		rows, err := query(ctx, c, redo.CountRecord(id))
 		if err != nil {
-			return nil, fmt.Errorf("look for the record of %s on %s: %w", id, shard, err)
+			return nil, fmt.Errorf("check for the redo record of %s on %s: %w", id, shard, err)
 		}
 		if len(rows) == 1 && rows[0][0] == strconv.Itoa(0) {
-			free[id] = true
+			resolved[id] = true
 		}
 	}
 	if err := barrier(ctx, c); err != nil {
-		return nil, fmt.Errorf("ask %s: %w", shard, err)
+		return nil, fmt.Errorf("query shard %s: %w", shard, err)
 	}
-	return free, nil
+	return resolved, nil
 }

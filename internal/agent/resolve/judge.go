@@ -2,46 +2,43 @@ package resolve
 
 import "time"
 
-// action is what is done with a record.
+// action is how the resolver handles a redo record.
 type action int
 
 const (
-	// actLeave: somebody else is at it, or may be.
-	actLeave action = iota
-	// actFinish: it is finished if nobody has it locked.
-	actFinish
-	// actEnd: the same, and whoever has it locked is ended.
-	actEnd
+	// actionSkip leaves the record, because a gateway may still be committing it.
+	actionSkip action = iota
+	// actionResolve resolves the record unless it is locked.
+	actionResolve
+	// actionKill is like actionResolve but kills the connection that holds the lock.
+	actionKill
 )
 
-// judge says what to do with a record of a given age, whose connection exists or not. That is no proof that somebody is at
-// it or not, because connections serve one transaction after the other and a restarted server numbers them anew: the
-// proof is the lock on the record.
-func judge(age time.Duration, alive bool, t Times) action {
+// chooseAction picks the action for a record from its age and whether its connection exists. The connection is only a hint, because connections are reused and their IDs restart with the server. Only the lock on the record proves that the transaction is active.
+func chooseAction(age time.Duration, alive bool, t Timings) action {
 	switch {
 	case !alive:
-		return actFinish
-	case age >= t.GiveUp:
-		return actEnd
+		return actionResolve
+	case age >= t.KillAfter:
+		return actionKill
 	case age >= t.Grace:
-		return actFinish
+		return actionResolve
 	}
-	return actLeave
+	return actionSkip
 }
 
 const (
-	retryFirst = 250 * time.Millisecond
-	retryMost  = 10 * time.Second
+	minRetryDelay = 250 * time.Millisecond
+	maxRetryDelay = 10 * time.Second
 )
 
-// pauseAfter is how long a transaction rests after so many attempts.
-func pauseAfter(attempts int) time.Duration {
-	return min(retryFirst<<min(attempts-1, 10), retryMost)
+// retryDelay returns the backoff after the given number of attempts.
+func retryDelay(attempts int) time.Duration {
+	return min(minRetryDelay<<min(attempts-1, 10), maxRetryDelay)
 }
 
-// forgettable says whether a decision may go: every participant but the coordinator, which is the first, must have said
-// that it has no record. gone has those that do not exist any more.
-func forgettable(txnID string, participants []string, clean map[string]map[string]bool, gone map[string]bool) bool {
+// canDeleteDecision reports whether every participant except the first, the coordinator, has confirmed that it has no redo record. gone holds the shards that no longer exist.
+func canDeleteDecision(txnID string, participants []string, clean map[string]map[string]bool, gone map[string]bool) bool {
 	for _, p := range participants[min(1, len(participants)):] {
 		if !gone[p] && !clean[p][txnID] {
 			return false

@@ -8,16 +8,16 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// maxShown and maxShownBytes bound the statements that are shown of a transaction, and each one's length.
+// maxShown limits the number of statements reported for a transaction, and maxShownBytes limits the length of each.
 const maxShown, maxShownBytes = 1000, 4096
 
-// Message is a transaction as the agent tells it: with the first maxShown of its statements, of maxShownBytes at most.
-func (t *Transaction) Message() *tabletv1.Transaction {
+// ToProto converts the transaction to its API representation, truncating the statements to maxShown and maxShownBytes.
+func (t *Transaction) ToProto() *tabletv1.Transaction {
 	m := &tabletv1.Transaction{
 		TxnId: &t.TxnID, Participant: &t.Participant, Coordinator: &t.Coordinator, Age: durationpb.New(t.Age), Attempts: proto.Uint32(uint32(t.Attempts)),
 	}
 	switch {
-	case t.Lost:
+	case t.ReplayFailed:
 		m.State = tabletv1.TransactionState_TRANSACTION_STATE_FAILING.Enum()
 	case t.Working:
 		m.State = tabletv1.TransactionState_TRANSACTION_STATE_WORKING.Enum()
@@ -39,19 +39,19 @@ func (t *Transaction) Message() *tabletv1.Transaction {
 	return m
 }
 
-// Messages are what List returns, or the one transaction of an id, as Find returns it.
-func (r *Resolver) Messages(ctx context.Context, txnID string) ([]*tabletv1.Transaction, error) {
+// ListProto returns the result of Find if txnID is set, and otherwise of List, in the API representation.
+func (r *Resolver) ListProto(ctx context.Context, txnID string) ([]*tabletv1.Transaction, error) {
 	if txnID != "" {
 		one, err := r.Find(ctx, txnID)
 		if err != nil {
 			return nil, err
 		}
-		return []*tabletv1.Transaction{one.Message()}, nil
+		return []*tabletv1.Transaction{one.ToProto()}, nil
 	}
 	list, err := r.List(ctx)
 	out := make([]*tabletv1.Transaction, len(list))
 	for i := range list {
-		out[i] = list[i].Message()
+		out[i] = list[i].ToProto()
 	}
 	return out, err
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// metrics are the resolver's figures for Prometheus.
+// metrics holds the resolver's Prometheus metrics.
 type metrics struct {
 	resolved         *prometheus.CounterVec
 	failures         prometheus.Counter
@@ -18,15 +18,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	const namespace, subsystem = "pelorus", "redo"
 	m := &metrics{
 		resolved: prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "resolved_total",
-			Help: "Transactions across shards that recovery has finished on this server, by verdict."}, []string{"verdict"}),
+			Help: "Cross-shard transactions resolved by recovery on this server, by commit decision."}, []string{"verdict"}),
 		failures: prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "failures_total",
-			Help: "Attempts to finish a transaction across shards that failed."}),
+			Help: "Failed attempts to resolve a cross-shard transaction."}),
 		changed: prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "changed_rows_total",
-			Help: "Transactions across shards whose replay met other rows than their first run, because others had changed them in between."}),
+			Help: "Cross-shard transactions whose replay affected a different number of rows because other sessions had changed them."}),
 		working: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: "working",
-			Help: "Transactions across shards that recovery works on now, or whose locks it holds."}),
+			Help: "Cross-shard transactions that recovery is resolving or holding row locks for."}),
 		retries: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: "retrying",
-			Help: "Transactions across shards that recovery could not finish yet."}),
+			Help: "Cross-shard transactions that recovery failed to resolve and will retry."}),
 	}
 	if reg != nil {
 		reg.MustRegister(m.resolved, m.failures, m.changed, m.working, m.retries)
@@ -34,7 +34,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-func (m *metrics) finished(v redo.Verdict) { m.resolved.WithLabelValues(string(v)).Inc() }
+func (m *metrics) finished(v redo.Decision) { m.resolved.WithLabelValues(string(v)).Inc() }
 
 func (m *metrics) failed() { m.failures.Inc() }
 

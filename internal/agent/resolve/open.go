@@ -8,49 +8,48 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// BeforeOpen takes the locks of all unfinished transactions, by replaying them in transactions that stay open until their
-// coordinators have answered. The server must be closed to applications. It waits neither for coordinators nor for
-// acknowledgements, and gives up on locks that cannot be had in time: then the transaction is still finished later, only its
-// rows are not protected until then, and the log says so. It may be called again, and begins anew.
+// BeforeOpen takes the row locks of all unresolved transactions, by replaying them in transactions that stay open until their coordinators respond. The server must be fenced. It waits for neither coordinators nor semi-sync ACKs.
+//
+// If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still resolved later, but their rows are unprotected until then. Calling it again starts over.
 func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
 	for _, j := range r.cancelJobs(phaseOpening) {
 		select {
 		case <-j.done:
 		case <-ctx.Done():
-			return fmt.Errorf("end earlier work on transactions across shards: %w", ctx.Err())
+			return fmt.Errorf("cancel earlier cross-shard transaction recovery: %w", ctx.Err())
 		}
 	}
-	rows, err := r.listClosed(ctx, db)
+	rows, err := r.listAsAdmin(ctx, db)
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	heads, err := parseHeads(rows)
+	heads, err := parseHeaders(rows)
 	if err != nil {
 		return err
 	}
-	if err := allowAdmin(ctx, db); err != nil {
+	if err := disableSuperReadOnly(ctx, db); err != nil {
 		return err
 	}
 	unlocked := r.takeLocks(ctx, heads)
 	if unlocked > 0 && ctx.Err() != nil {
-		return fmt.Errorf("take the locks of %d transactions across shards: %w", unlocked, ctx.Err())
+		return fmt.Errorf("take the row locks of %d cross-shard transactions: %w", unlocked, ctx.Err())
 	}
-	if unlocked > 0 || len(heads) == maxHeads {
+	if unlocked > 0 || len(heads) == maxHeaders {
 		r.cfg.Log.Error("opened_without_locks", "transactions", unlocked,
-			"hint", "their rows may be changed by others before they are replayed")
+			"hint", "other sessions may change the rows of these transactions before they are replayed")
 	}
 	r.cfg.Log.Info("redo_taken_over", "transactions", len(heads), "unlocked", unlocked)
 	return nil
 }
 
-// takeLocks starts a job for each record and returns how many have not got their locks in time.
-func (r *Resolver) takeLocks(ctx context.Context, heads []head) int {
-	ctx, cancel := context.WithTimeout(ctx, r.cfg.Times.Open)
+// takeLocks starts a job for each record and returns how many did not get their locks in time.
+func (r *Resolver) takeLocks(ctx context.Context, heads []header) int {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.OpenTimeout)
 	defer cancel()
 	unlocked := 0
 	jobs := make([]*job, 0, len(heads))
 	for _, h := range heads {
-		if j := r.start(h, true); j != nil {
+		if j := r.startJob(h, true); j != nil {
 			jobs = append(jobs, j)
 		} else {
 			unlocked++
@@ -69,10 +68,10 @@ func (r *Resolver) takeLocks(ctx context.Context, heads []head) int {
 	return unlocked
 }
 
-func (r *Resolver) listClosed(ctx context.Context, db *dba.DB) ([][]string, error) {
-	res, err := db.Query(ctx, redo.SelectHeads(maxHeads))
+func (r *Resolver) listAsAdmin(ctx context.Context, db *dba.DB) ([][]string, error) {
+	res, err := db.Query(ctx, redo.SelectHeaders(maxHeaders))
 	if err != nil {
-		return nil, fmt.Errorf("look for records of transactions: %w", err)
+		return nil, fmt.Errorf("list redo records: %w", err)
 	}
 	rows := make([][]string, len(res.Rows))
 	for i := range res.Rows {
@@ -83,14 +82,14 @@ func (r *Resolver) listClosed(ctx context.Context, db *dba.DB) ([][]string, erro
 	return rows, nil
 }
 
-// allowAdmin lifts MySQL's stricter lock, which keeps administrators from writing too; read_only stays.
-func allowAdmin(ctx context.Context, db *dba.DB) error {
+// disableSuperReadOnly allows the DBA account to write on MySQL. read_only stays on.
+func disableSuperReadOnly(ctx context.Context, db *dba.DB) error {
 	res, err := db.Query(ctx, "SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
 	if err == nil && res.Pairs()["super_read_only"] == "ON" {
 		err = db.Exec(ctx, "SET GLOBAL super_read_only = OFF")
 	}
 	if err != nil {
-		return fmt.Errorf("let the administrator write to the closed server: %w", err)
+		return fmt.Errorf("disable super_read_only: %w", err)
 	}
 	return nil
 }

@@ -9,38 +9,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// What a person who looks into unfinished transactions is told.
+// Errors returned to an operator who inspects unresolved transactions.
 var (
-	// ErrNotPrimary says that the server does not reign, so it has nothing to finish.
-	ErrNotPrimary = errors.New("this server is not its shard's open primary: ask the primary's agent")
-	// ErrNoTransaction says that the server has no record of a transaction.
-	ErrNoTransaction = errors.New("there is no record of this transaction here: it is finished, or was never prepared")
-	// ErrInUse says that somebody else has a record locked.
-	ErrInUse = errors.New("a gateway is still committing this transaction: try again, after 30 seconds it is given up")
+	// ErrNotPrimary means that the server is not the writable primary, so it resolves no transactions.
+	ErrNotPrimary = errors.New("this server is not its shard's writable primary; send the request to the primary's agent")
+	// ErrNoTransaction means that the server has no redo record for the transaction.
+	ErrNoTransaction = errors.New("no redo record for this transaction: it is already resolved or was never prepared")
+	// ErrInUse means that another session has the redo record locked.
+	ErrInUse = errors.New("a gateway is still committing this transaction; retry later (its connection is killed after 30 seconds)")
 )
 
-// Transaction is this server's share of a transaction across shards.
+// Transaction is this server's part of a cross-shard transaction.
 type Transaction struct {
 	TxnID, Participant, Coordinator string
 	Age                             time.Duration
-	// Working says that recovery is at it; Attempts counts its failures in a row, Err is the newest; Lost says that the
-	// transaction is committed elsewhere and its statements fail here.
-	Working  bool
-	Attempts int
-	Err      error
-	Lost     bool
+	// Working is true while a recovery job runs. Attempts counts consecutive failures, and Err is the latest. ReplayFailed means that the transaction is committed on other shards but its statements fail here.
+	Working      bool
+	Attempts     int
+	Err          error
+	ReplayFailed bool
 	// Database and Statements are what a replay runs; only Find fills them in.
 	Database   string
 	Statements []redo.Statement
 }
 
-// List returns the oldest transactions that are not finished, at most 256.
+// List returns up to 256 of the oldest unresolved transactions.
 func (r *Resolver) List(ctx context.Context) ([]Transaction, error) {
-	rows, err := r.alone(ctx, redo.SelectHeads(maxHeads))
+	rows, err := r.queryOnNewConn(ctx, redo.SelectHeaders(maxHeaders))
 	if err != nil {
 		return nil, err
 	}
-	heads, err := parseHeads(rows)
+	heads, err := parseHeaders(rows)
 	if err != nil {
 		return nil, err
 	}
@@ -50,19 +49,19 @@ func (r *Resolver) List(ctx context.Context) ([]Transaction, error) {
 	for i, h := range heads {
 		out[i] = Transaction{TxnID: h.txnID, Participant: h.participant, Coordinator: h.coordinator, Age: h.age, Working: r.jobs[h.txnID] != nil}
 		if t := r.retries[h.txnID]; t != nil {
-			out[i].Attempts, out[i].Err, out[i].Lost = t.attempts, t.err, t.lost
+			out[i].Attempts, out[i].Err, out[i].ReplayFailed = t.attempts, t.err, t.replayFailed
 		}
 	}
 	return out, nil
 }
 
-// Find returns one transaction with its statements. It fails with ErrNoTransaction.
+// Find returns one transaction with its statements, or ErrNoTransaction.
 func (r *Resolver) Find(ctx context.Context, txnID string) (Transaction, error) {
 	all, err := r.List(ctx)
 	if err != nil {
 		return Transaction{}, err
 	}
-	rows, err := r.alone(ctx, redo.SelectRecord(txnID))
+	rows, err := r.queryOnNewConn(ctx, redo.SelectRecord(txnID))
 	if err != nil {
 		return Transaction{}, err
 	}
@@ -80,9 +79,9 @@ func (r *Resolver) Find(ctx context.Context, txnID string) (Transaction, error) 
 	return t, err
 }
 
-// Retry lets recovery try a transaction again with its next look.
+// Retry clears a transaction's backoff, so that the next poll retries it.
 func (r *Resolver) Retry(ctx context.Context, txnID string) error {
-	if _, err := r.Find(ctx, txnID); err != nil && !errors.Is(err, redo.ErrPacked) {
+	if _, err := r.Find(ctx, txnID); err != nil && !errors.Is(err, redo.ErrInvalidEncoding) {
 		return err
 	}
 	r.mu.Lock()
@@ -91,26 +90,25 @@ func (r *Resolver) Retry(ctx context.Context, txnID string) error {
 	return nil
 }
 
-// discardRest keeps recovery away from a transaction that is being discarded.
-const discardRest = 5 * time.Second
+// discardRetryDelay suspends the recovery of a transaction while it is being discarded.
+const discardRetryDelay = 5 * time.Second
 
-// Discard gives this server's share of a transaction up, though it may be committed elsewhere, and logs its statements. It
-// fails with ErrNoTransaction, or with ErrInUse.
+// Discard deletes this server's part of a transaction, even if other shards have committed it, and logs its statements. It may return ErrNoTransaction or ErrInUse.
 func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	t, err := r.Find(ctx, txnID)
-	if err != nil && !errors.Is(err, redo.ErrPacked) {
+	if err != nil && !errors.Is(err, redo.ErrInvalidEncoding) {
 		return err
 	}
 	r.mu.Lock()
 	j := r.jobs[txnID]
-	r.retries[txnID] = &retry{next: time.Now().Add(discardRest), err: errors.New("it is being discarded")}
+	r.retries[txnID] = &retryState{next: time.Now().Add(discardRetryDelay), err: errors.New("the transaction is being discarded")}
 	r.mu.Unlock()
 	if j != nil {
 		j.cancel()
 		select {
 		case <-j.done:
 		case <-ctx.Done():
-			return fmt.Errorf("end the work on %s: %w", txnID, ctx.Err())
+			return fmt.Errorf("cancel the recovery of %s: %w", txnID, ctx.Err())
 		}
 	}
 	c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
@@ -135,12 +133,12 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	return nil
 }
 
-// alone runs one query on a connection of its own.
-func (r *Resolver) alone(ctx context.Context, sql string) ([][]string, error) {
+// queryOnNewConn runs one query on a dedicated connection.
+func (r *Resolver) queryOnNewConn(ctx context.Context, sql string) ([][]string, error) {
 	if !r.isOpen() {
 		return nil, ErrNotPrimary
 	}
-	ctx, cancel := context.WithTimeout(ctx, localTime)
+	ctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
 	c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
 	if err != nil {
@@ -149,7 +147,7 @@ func (r *Resolver) alone(ctx context.Context, sql string) ([][]string, error) {
 	defer c.Close()
 	rows, err := query(ctx, c, sql)
 	if err != nil {
-		return nil, fmt.Errorf("look for records of transactions: %w", err)
+		return nil, fmt.Errorf("read redo records: %w", err)
 	}
 	return rows, nil
 }

@@ -6,70 +6,68 @@ import (
 	"time"
 )
 
-// probePause is how long a silent shard is left alone that none of the waiting transactions asks.
-const probePause = time.Second
+// probeInterval is the minimum time between probes of an unreachable shard that no waiting job is querying.
+const probeInterval = time.Second
 
-// admit gives a new job a place, or says that there is none. Whoever waits for a coordinator keeps its place as long as that is
-// away. So a shard that is known to be silent gets no more than what is left of the maxHeld places, or, if nothing is, one
-// of the others from time to time, to be asked. The caller has the mutex.
+// admit reports whether a slot is available for a new job. A job that waits for a coordinator occupies its slot for the whole outage. Jobs for an unreachable shard are therefore limited to the free maxWaiting slots. If none is free, one job is admitted periodically to probe the shard. The caller must hold r.mu.
 func (r *Resolver) admit(j *job) bool {
-	held, same := r.places(j.head.coordinator)
-	asked, silent := r.silent[j.head.coordinator]
-	j.holds = (j.opening || silent) && held < maxHeld
+	waiting, same := r.countJobs(j.header.coordinator)
+	lastAttempt, unreachable := r.unreachable[j.header.coordinator]
+	j.hasWaitSlot = (j.opening || unreachable) && waiting < maxWaiting
 	switch {
 	case len(r.jobs) >= maxJobs:
 		return false
 	case j.opening:
-		return j.holds
-	case silent:
-		return j.holds || same == 0 && time.Since(asked) >= probePause
+		return j.hasWaitSlot
+	case unreachable:
+		return j.hasWaitSlot || same == 0 && time.Since(lastAttempt) >= probeInterval
 	}
-	return same < maxHeld
+	return same < maxWaiting
 }
 
-// hold says whether a job whose coordinator gave no answer may wait for it.
-func (r *Resolver) hold(j *job) bool {
+// acquireWaitSlot reports whether a job may keep its locks and wait for an unreachable coordinator.
+func (r *Resolver) acquireWaitSlot(j *job) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !j.holds {
-		held, _ := r.places("")
-		j.holds = held < maxHeld
+	if !j.hasWaitSlot {
+		waiting, _ := r.countJobs("")
+		j.hasWaitSlot = waiting < maxWaiting
 	}
-	return j.holds
+	return j.hasWaitSlot
 }
 
-// places counts the jobs that may wait, and those of one coordinator. The caller has the mutex.
-func (r *Resolver) places(coordinator string) (held, same int) {
+// countJobs returns the number of jobs with a wait slot, and the number with the given coordinator. The caller must hold r.mu.
+func (r *Resolver) countJobs(coordinator string) (waiting, same int) {
 	for _, j := range r.jobs {
-		if j.holds {
-			held++
+		if j.hasWaitSlot {
+			waiting++
 		}
-		if j.head.coordinator == coordinator {
+		if j.header.coordinator == coordinator {
 			same++
 		}
 	}
-	return held, same
+	return waiting, same
 }
 
-// heard notes whether a coordinator's shard has answered.
-func (r *Resolver) heard(shard string, answered bool) {
+// recordReachability records whether a coordinator's shard responded.
+func (r *Resolver) recordReachability(shard string, reachable bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if answered {
-		delete(r.silent, shard)
+	if reachable {
+		delete(r.unreachable, shard)
 	} else {
-		r.silent[shard] = time.Now()
+		r.unreachable[shard] = time.Now()
 	}
 }
 
-// waitingFor lists the silent shards that are being asked by some job.
-func (r *Resolver) waitingFor() []string {
+// awaitedShards lists the unreachable shards that running jobs are querying.
+func (r *Resolver) awaitedShards() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := map[string]bool{}
 	for _, j := range r.jobs {
-		if _, silent := r.silent[j.head.coordinator]; silent {
-			out[j.head.coordinator] = true
+		if _, unreachable := r.unreachable[j.header.coordinator]; unreachable {
+			out[j.header.coordinator] = true
 		}
 	}
 	return slices.Collect(maps.Keys(out))

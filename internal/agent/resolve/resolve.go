@@ -1,11 +1,6 @@
-// Package resolve finishes the transactions across shards that nobody finishes any more: the gateway died, the server
-// was killed, the connection was lost. It runs beside each shard's primary, finds records of transactions that have no
-// connection behind them, learns their decision from the coordinator's shard, or makes it "abort", and then replays the
-// transaction or drops its record. It also forgets decisions that nobody needs.
+// Package txresolver resolves cross-shard transactions that were abandoned because a gateway or server crashed or a connection was lost. It runs in the agent of each shard's primary. It finds orphaned redo records and reads their decision from the coordinator's shard, recording an abort if there is none. It then replays the transaction or deletes the record. It also deletes decisions that are no longer needed.
 //
-// It never guesses: without the coordinator's answer a transaction stays undecided, its locks held. It never deletes a
-// record whose replay fails. It writes through the application's account, which a closed server refuses, except while
-// the agent itself opens the server.
+// Until the coordinator responds, a transaction stays unresolved with its row locks held. A record whose replay fails is never deleted automatically. Except during BeforeOpen, writes use the application account, so a fenced server rejects them.
 package resolve
 
 import (
@@ -21,76 +16,73 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// ErrNoShard is what Shards answers for a shard that does not exist any more.
+// ErrNoShard is returned by Shards for a shard that no longer exists.
 var ErrNoShard = errors.New("no such shard")
 
-// Shards knows where the primaries are.
+// Shards locates shard primaries.
 type Shards interface {
-	// Primary returns the address, HOST:PORT, of the server that reigns over a shard, named KEYSPACE/SHARD.
+	// Primary returns the HOST:PORT of the primary server of a shard, given as KEYSPACE/SHARD.
 	Primary(ctx context.Context, shard string) (addr string, err error)
 }
 
-// Times are the resolver's intervals and patience.
-type Times struct {
-	// Poll is how often the server is asked for records; Busy the same while there are some.
-	Poll, Busy time.Duration
-	// Grace is how old a record must be before somebody looks whether its connection, which lives, still has it locked.
-	// It covers the moment between saving a record and locking it.
+// Timings holds the resolver's intervals and timeouts.
+type Timings struct {
+	// Poll is the interval between checks for redo records. BusyPoll replaces it while records exist.
+	Poll, BusyPoll time.Duration
+	// Grace is the age at which the resolver checks whether a record with a live connection is still locked. It covers the time between saving a record and locking it.
 	Grace time.Duration
-	// GiveUp is how old a locked record may get. Then its connection is ended.
-	GiveUp time.Duration
-	// Ask bounds one conversation with a coordinator.
-	Ask time.Duration
-	// Open bounds how long BeforeOpen waits for locks.
-	Open time.Duration
-	// Collect is how often old decisions are looked at: commits after KeepCommit, aborts after KeepAbort.
+	// KillAfter is the age at which the connection that holds a record's lock is killed.
+	KillAfter time.Duration
+	// RemoteTimeout bounds one exchange with another shard.
+	RemoteTimeout time.Duration
+	// OpenTimeout bounds how long BeforeOpen waits for locks.
+	OpenTimeout time.Duration
+	// Collect is the interval between garbage collections of decisions. Commit decisions are eligible after KeepCommit, and abort decisions after KeepAbort.
 	Collect, KeepCommit, KeepAbort time.Duration
 }
 
-// DefaultTimes are those of production.
-func DefaultTimes() Times {
-	return Times{
-		Poll: 500 * time.Millisecond, Busy: 100 * time.Millisecond, Grace: 2 * time.Second, GiveUp: 30 * time.Second,
-		Ask: 5 * time.Second, Open: 10 * time.Second,
+// DefaultTimings returns the production settings.
+func DefaultTimings() Timings {
+	return Timings{
+		Poll: 500 * time.Millisecond, BusyPoll: 100 * time.Millisecond, Grace: 2 * time.Second, KillAfter: 30 * time.Second,
+		RemoteTimeout: 5 * time.Second, OpenTimeout: 10 * time.Second,
 		Collect: 10 * time.Second, KeepCommit: time.Minute, KeepAbort: time.Hour,
 	}
 }
 
 const (
-	// maxHeads bounds the records that are looked at in one round.
-	maxHeads = 256
-	// maxJobs bounds the transactions that are worked on at once; each holds one of the 151 connections that a server
-	// admits unless it is told otherwise. maxHeld of them may wait for their coordinators with their locks held; what
-	// is left is for those that need not.
-	maxJobs, maxHeld = 120, 100
-	// lockWait is how long a replay waits for a row, in seconds: whoever has it may wait for the same rows as we do.
-	lockWait = 5
-	// localTime bounds one statement of the resolver on its own server, but for those of a replay.
-	localTime = 5 * time.Second
-	// replayTime bounds a whole replay: 24 MB of statements are the most that a gateway saves.
-	replayTime = time.Minute
-	// commitTime bounds the wait for a replay's commit, which may wait for an acknowledgement. It goes on without us.
-	commitTime = 3 * time.Second
+	// maxHeaders limits the redo records read in one poll.
+	maxHeaders = 256
+	// maxJobs limits concurrent jobs, each of which uses one connection (max_connections defaults to 151). Up to maxWaiting of them may wait for a coordinator with their locks held. The rest are reserved for jobs that can finish.
+	maxJobs, maxWaiting = 120, 100
+	// lockWaitSeconds is how long a replay waits for a row lock. The holder may in turn be waiting for the replay's rows.
+	lockWaitSeconds = 5
+	// localTimeout bounds one statement on the local server, except replayed statements.
+	localTimeout = 5 * time.Second
+	// replayTimeout bounds a whole replay. A gateway saves at most 24 MB of statements.
+	replayTimeout = time.Minute
+	// commitTimeout bounds the wait for a replay's commit, which may block on a semi-sync ACK. The commit continues on the server after a timeout.
+	commitTimeout = 3 * time.Second
 )
 
-// Config is what a Resolver needs.
+// Config configures a Resolver.
 type Config struct {
-	// Network and Addr lead to the agent's own server, "unix" and a path or "tcp" and HOST:PORT.
+	// Network and Addr locate the local server: "unix" and a path, or "tcp" and HOST:PORT.
 	Network, Addr string
-	// App is the account of gateways, on all servers; Admin the agent's own; Stream that of change streams, which servers let in that are closed to applications.
+	// App is the gateways' account on all servers. Admin is the agent's account. Stream is the account of change streams, which can log in when App is locked.
 	App, Admin, Stream credentials.Login
 	Shards             Shards
 	Log                *slog.Logger
-	Times              Times
-	// Registerer takes the metrics; nil for none.
+	Timings            Timings
+	// Registerer registers the metrics. It may be nil.
 	Registerer prometheus.Registerer
 }
 
-// Resolver works for one server. Make it with New; Close it.
+// Resolver resolves transactions on one server. Create it with New and release it with Close.
 type Resolver struct {
 	cfg     Config
 	metrics *metrics
-	// base is the life of all jobs.
+	// base is the parent context of all jobs.
 	base   context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -102,61 +94,60 @@ type Resolver struct {
 	mu      sync.Mutex
 	phase   phase
 	jobs    map[string]*job
-	retries map[string]*retry
-	// silent has the coordinators' shards that gave no answer when they were last asked, and when that was.
-	silent map[string]time.Time
+	retries map[string]*retryState
+	// unreachable maps each coordinator shard that failed to respond to the time of the last attempt.
+	unreachable map[string]time.Time
 
-	// local is the look-out's connection, used by Run alone.
+	// local is the polling connection. Only Run uses it.
 	local *client.Conn
 }
 
-// phase is what the server is.
+// phase is the server's role as seen by the resolver.
 type phase int
 
 const (
-	phaseIdle    phase = iota // no primary: nothing is done
-	phaseOpening              // a primary that is closed: BeforeOpen alone acts, as administrator
-	phaseOpen                 // a primary
+	phaseIdle    phase = iota // not the primary: no work is done
+	phaseOpening              // fenced primary: only BeforeOpen acts, as the DBA
+	phaseOpen                 // writable primary
 )
 
-// retry is a transaction that could not be finished yet.
-type retry struct {
+// retryState tracks a transaction that could not be resolved yet.
+type retryState struct {
 	attempts int
 	next     time.Time
 	err      error
-	// lost says that the decision is commit and the replay fails: a person has to look.
-	lost bool
+	// replayFailed is true if the decision is commit but the replay fails. This requires manual intervention.
+	replayFailed bool
 }
 
-// New makes a resolver that does nothing before Start, BeforeOpen and Run.
+// New creates an idle resolver. See Start, BeforeOpen and Run.
 func New(cfg Config) *Resolver {
-	r := &Resolver{cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retry{}, silent: map[string]time.Time{}, metrics: newMetrics(cfg.Registerer)}
+	r := &Resolver{cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retryState{}, unreachable: map[string]time.Time{}, metrics: newMetrics(cfg.Registerer)}
 	r.base, r.cancel = context.WithCancel(context.Background())
 	return r
 }
 
-// Close ends all work and waits for it. What is not finished stays for the next resolver.
+// Close cancels all jobs and waits for them. Unresolved transactions are left for the next resolver.
 func (r *Resolver) Close() {
 	r.cancel()
 	r.wg.Wait()
 }
 
-// Start says that the server is its shard's open primary.
+// Start enables recovery. Call it when the server is its shard's writable primary.
 func (r *Resolver) Start() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.phase = phaseOpen
 }
 
-// Stop says that the server's reign ends. When it returns no job commits anything any more, and held locks are being let go.
-// It waits for commits that are under way, at most commitTime.
+// Stop disables recovery at the end of a primary term. It waits up to commitTimeout for running commits. After it returns no job commits, and row locks are released asynchronously.
 func (r *Resolver) Stop() {
 	r.commits.Lock()
 	defer r.commits.Unlock()
 	r.cancelJobs(phaseIdle)
 }
 
-// cancelJobs ends all work and returns what is ending.
+// cancelJobs switches to the next phase, cancels all jobs and returns them.
 func (r *Resolver) cancelJobs(next phase) []*job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -176,39 +167,39 @@ func (r *Resolver) isOpen() bool {
 	return r.phase == phaseOpen
 }
 
-// State is what the resolver has to say to an operator.
+// State summarizes the resolver for status reports.
 type State struct {
-	// Working counts the transactions that are being finished, or wait for their coordinator with their locks held.
+	// Working counts the transactions that are being resolved or are waiting for their coordinator with their locks held.
 	Working int
 	// Failing counts the committed transactions whose replay fails here; Error is the newest reason.
 	Failing int
 	Error   string
 }
 
-// State returns the present state.
+// State returns the current state.
 func (r *Resolver) State() State {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := State{Working: len(r.jobs)}
 	for _, t := range r.retries {
-		if t.lost {
+		if t.replayFailed {
 			s.Failing++
 		}
-		if t.err != nil && (t.lost || s.Error == "") {
+		if t.err != nil && (t.replayFailed || s.Error == "") {
 			s.Error = t.err.Error()
 		}
 	}
 	return s
 }
 
-// Run looks after the server while it is an open primary, until ctx ends.
+// Run polls for abandoned transactions while the server is the writable primary, until ctx is done.
 func (r *Resolver) Run(ctx context.Context) {
 	defer r.dropLocal()
-	timer := time.NewTimer(r.cfg.Times.Poll)
+	timer := time.NewTimer(r.cfg.Timings.Poll)
 	defer timer.Stop()
-	var beside sync.WaitGroup
-	defer beside.Wait()
-	beside.Go(func() { r.keepCollecting(ctx) })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { r.gcLoop(ctx) })
 	failing := false
 	for {
 		select {
@@ -216,15 +207,15 @@ func (r *Resolver) Run(ctx context.Context) {
 			return
 		case <-timer.C:
 		}
-		next := r.cfg.Times.Poll
+		next := r.cfg.Timings.Poll
 		if r.isOpen() {
-			n, err := r.round(ctx)
+			n, err := r.poll(ctx)
 			if n > 0 {
-				next = r.cfg.Times.Busy
+				next = r.cfg.Timings.BusyPoll
 			}
 			if (err != nil) != failing && ctx.Err() == nil {
 				failing = err != nil
-				r.cfg.Log.Warn("transactions across shards are looked after", "failing", failing, "error", err)
+				r.cfg.Log.Warn("health of cross-shard transaction recovery changed", "failing", failing, "error", err)
 			}
 		} else {
 			r.dropLocal()
@@ -233,46 +224,46 @@ func (r *Resolver) Run(ctx context.Context) {
 	}
 }
 
-// round looks once, and starts work. It returns how many records there are.
-func (r *Resolver) round(ctx context.Context) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, localTime)
+// poll reads the redo records once and starts jobs for them. It returns the number of records.
+func (r *Resolver) poll(ctx context.Context) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
-	heads, err := r.heads(ctx)
-	if waiting := r.waitingFor(); err == nil && len(heads) == maxHeads && len(waiting) > 0 {
-		var others []head // which were hidden behind those of silent coordinators
-		others, err = r.heads(ctx, waiting...)
+	heads, err := r.listHeaders(ctx)
+	if waiting := r.awaitedShards(); err == nil && len(heads) == maxHeaders && len(waiting) > 0 {
+		var others []header // records crowded out by those of unreachable coordinators
+		others, err = r.listHeaders(ctx, waiting...)
 		heads = append(heads, others...)
 	}
 	if err != nil || len(heads) == 0 {
-		r.forgetRetries(heads)
+		r.pruneRetries(heads)
 		return 0, err
 	}
-	alive, err := r.sessions(ctx, heads)
+	alive, err := r.liveSessions(ctx, heads)
 	if err != nil {
 		return len(heads), err
 	}
-	r.forgetRetries(heads)
+	r.pruneRetries(heads)
 	for _, h := range heads {
-		if judge(h.age, alive[h.connID], r.cfg.Times) != actLeave {
-			r.start(h, false)
+		if chooseAction(h.age, alive[h.connID], r.cfg.Timings) != actionSkip {
+			r.startJob(h, false)
 		}
 	}
 	return len(heads), nil
 }
 
-// forgetRetries drops the memory of transactions that are not there any more.
-func (r *Resolver) forgetRetries(heads []head) {
-	if len(heads) >= maxHeads {
+// pruneRetries drops the retry state of transactions whose records no longer exist.
+func (r *Resolver) pruneRetries(heads []header) {
+	if len(heads) >= maxHeaders {
 		return
 	}
-	there := make(map[string]bool, len(heads))
+	present := make(map[string]bool, len(heads))
 	for _, h := range heads {
-		there[h.txnID] = true
+		present[h.txnID] = true
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id := range r.retries {
-		if !there[id] {
+		if !present[id] {
 			delete(r.retries, id)
 		}
 	}

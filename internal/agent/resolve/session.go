@@ -15,13 +15,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// Errors of servers.
+// MySQL error numbers.
 const (
 	errDuplicate    = 1062
 	errLockWait     = 1205
 	errDeadlock     = 1213
 	errNoSuchThread = 1094
-	errNotOwner     = 1095
+	errKillDenied   = 1095
 	errReadOnly     = 1290
 	errOffline      = 3032
 	errShutdown     = 1053
@@ -36,8 +36,8 @@ func errno(err error) uint16 {
 	return 0
 }
 
-// head is a record without its statements.
-type head struct {
+// header is a redo record without its statements.
+type header struct {
 	txnID, participant, coordinator string
 	term, connID, coordConnID       uint64
 	age                             time.Duration
@@ -45,16 +45,16 @@ type head struct {
 	seen time.Time
 }
 
-// ageNow is how old the record is by now.
-func (h *head) ageNow() time.Duration { return h.age + time.Since(h.seen) }
+// ageNow returns the current age of the record.
+func (h *header) ageNow() time.Duration { return h.age + time.Since(h.seen) }
 
-// parseHead reads a row of redo.SelectHeads.
-func parseHead(row []string, now time.Time) (head, error) {
+// parseHeader reads a row of redo.SelectHeaders.
+func parseHeader(row []string, now time.Time) (header, error) {
 	const columns = 7
 	if len(row) != columns {
-		return head{}, fmt.Errorf("a record has %d columns, want %d", len(row), columns)
+		return header{}, fmt.Errorf("redo record has %d columns, want %d", len(row), columns)
 	}
-	h := head{txnID: row[0], participant: row[1], coordinator: row[2], seen: now}
+	h := header{txnID: row[0], participant: row[1], coordinator: row[2], seen: now}
 	for _, f := range []struct {
 		name string
 		text string
@@ -62,13 +62,13 @@ func parseHead(row []string, now time.Time) (head, error) {
 	}{{"term", row[3], &h.term}, {"conn_id", row[4], &h.connID}, {"coord_conn_id", row[5], &h.coordConnID}} {
 		v, err := strconv.ParseUint(f.text, 10, 64)
 		if err != nil {
-			return head{}, fmt.Errorf("record %q: %s: %w", h.txnID, f.name, err)
+			return header{}, fmt.Errorf("record %q: %s: %w", h.txnID, f.name, err)
 		}
 		*f.to = v
 	}
 	micros, err := strconv.ParseInt(row[6], 10, 64)
 	if err != nil {
-		return head{}, fmt.Errorf("record %q: age: %w", h.txnID, err)
+		return header{}, fmt.Errorf("record %q: age: %w", h.txnID, err)
 	}
 	h.age = time.Duration(max(0, micros)) * time.Microsecond
 	return h, nil
@@ -76,8 +76,8 @@ func parseHead(row []string, now time.Time) (head, error) {
 
 func dial(ctx context.Context, network, addr string, login credentials.Login, wait time.Duration) (*client.Conn, error) {
 	c, err := client.Dial(ctx, client.Config{
-		Network: network, Addr: addr, User: login.User, Password: login.Password, ConnectTimeout: localTime,
-		InitSQL: []string{fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())), gate.Pass},
+		Network: network, Addr: addr, User: login.User, Password: login.Password, ConnectTimeout: localTimeout,
+		InitSQL: []string{fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())), gate.BypassWriteBlockSQL},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", addr, login.User, err)
@@ -100,8 +100,8 @@ func query(ctx context.Context, c *client.Conn, sql string) ([][]string, error) 
 	return out, nil
 }
 
-// look runs a query on the look-out's connection.
-func (r *Resolver) look(ctx context.Context, sql string) ([][]string, error) {
+// queryLocal runs a query on the polling connection.
+func (r *Resolver) queryLocal(ctx context.Context, sql string) ([][]string, error) {
 	if r.local == nil {
 		c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
 		if err != nil {
@@ -118,25 +118,25 @@ func (r *Resolver) look(ctx context.Context, sql string) ([][]string, error) {
 
 func (r *Resolver) dropLocal() {
 	if r.local != nil {
-		_ = r.local.Close() // it is not used again, whatever it says
+		_ = r.local.Close() // the connection is discarded regardless
 		r.local = nil
 	}
 }
 
-// heads returns the oldest records, but for those of some coordinators.
-func (r *Resolver) heads(ctx context.Context, but ...string) ([]head, error) {
-	rows, err := r.look(ctx, redo.SelectHeads(maxHeads, but...))
+// listHeaders returns the oldest redo records, except those of the excluded coordinators.
+func (r *Resolver) listHeaders(ctx context.Context, exclude ...string) ([]header, error) {
+	rows, err := r.queryLocal(ctx, redo.SelectHeaders(maxHeaders, exclude...))
 	if err != nil {
-		return nil, fmt.Errorf("look for records of transactions: %w", err)
+		return nil, fmt.Errorf("list redo records: %w", err)
 	}
-	return parseHeads(rows)
+	return parseHeaders(rows)
 }
 
-func parseHeads(rows [][]string) ([]head, error) {
+func parseHeaders(rows [][]string) ([]header, error) {
 	now := time.Now()
-	heads := make([]head, len(rows))
+	heads := make([]header, len(rows))
 	for i, row := range rows {
-		h, err := parseHead(row, now)
+		h, err := parseHeader(row, now)
 		if err != nil {
 			return nil, err
 		}
@@ -145,36 +145,36 @@ func parseHeads(rows [][]string) ([]head, error) {
 	return heads, nil
 }
 
-// sessions tells which of the records' connections exist.
-func (r *Resolver) sessions(ctx context.Context, heads []head) (map[uint64]bool, error) {
+// liveSessions returns the set of the records' connections that still exist.
+func (r *Resolver) liveSessions(ctx context.Context, heads []header) (map[uint64]bool, error) {
 	ids := make([]uint64, len(heads))
 	for i, h := range heads {
 		ids[i] = h.connID
 	}
-	rows, err := r.look(ctx, redo.SelectSessions(ids))
+	rows, err := r.queryLocal(ctx, redo.SelectSessions(ids))
 	if err != nil {
-		return nil, fmt.Errorf("look for the connections of transactions: %w", err)
+		return nil, fmt.Errorf("list the connections of prepared transactions: %w", err)
 	}
 	out := make(map[uint64]bool, len(rows))
 	for _, row := range rows {
 		id, err := strconv.ParseUint(row[0], 10, 64)
 		if err != nil {
-			return nil, fmt.Errorf("id of a connection: %w", err)
+			return nil, fmt.Errorf("parse connection ID: %w", err)
 		}
 		out[id] = true
 	}
 	return out, nil
 }
 
-// kill ends a connection of the same account. One that is gone, or is not one of ours, is left alone.
+// kill kills a connection of the same account. It ignores one that has ended or belongs to another account.
 func kill(ctx context.Context, c *client.Conn, connID uint64) error {
 	fl, _, err := flavor.Detect(c.ServerVersion())
 	if err != nil {
-		return fmt.Errorf("end connection %d: %w", connID, err)
+		return fmt.Errorf("kill connection %d: %w", connID, err)
 	}
 	_, err = c.Exec(ctx, fl.Kill(connID))
-	if n := errno(err); err != nil && n != errNoSuchThread && n != errNotOwner {
-		return fmt.Errorf("end connection %d: %w", connID, err)
+	if n := errno(err); err != nil && n != errNoSuchThread && n != errKillDenied {
+		return fmt.Errorf("kill connection %d: %w", connID, err)
 	}
 	return nil
 }

@@ -1,6 +1,3 @@
-// Package schema describes the tables of a database as its server knows them, for whoever compares or copies them.
-//
-// It only reads, and it does not judge what it finds.
 package schema
 
 import (
@@ -16,12 +13,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// maxTables bounds one answer.
-const maxTables = 5000
+// maxSchemaTables limits the tables in one response.
+const maxSchemaTables = 5000
 
-// Describe describes the base tables and views of a database: those named in only, all if it is empty. It fails if they are more than
-// 5,000.
-func Describe(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
+// DescribeSchema describes the base tables and views of a database that are named in only, or all of them if only is empty. It fails if there are more than 5,000.
+func DescribeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	tables, err := listTables(ctx, c, database, only)
 	if err != nil {
 		return nil, err
@@ -43,21 +39,21 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 		}
 		query += " AND table_name IN (" + strings.Join(names, ", ") + ")"
 	}
-	r, err := c.Query(ctx, query+" ORDER BY table_name", maxTables)
+	r, err := c.Query(ctx, query+" ORDER BY table_name", maxSchemaTables)
 	if err != nil {
 		return nil, fmt.Errorf("list the tables of %s: %w", database, err)
 	}
 	if r.Truncated {
-		return nil, fmt.Errorf("database %s has more than %d tables: ask for some of them by name", database, maxTables)
+		return nil, fmt.Errorf("database %s has more than %d tables; request specific tables by name", database, maxSchemaTables)
 	}
 	out := make([]*tabletv1.TableSchema, len(r.Rows))
 	for i := range r.Rows {
-		out[i] = &tabletv1.TableSchema{Name: proto.String(r.Text(i, 0)), DataBytes: number(r.Rows[i][1]), RowsEstimate: number(r.Rows[i][2])}
+		out[i] = &tabletv1.TableSchema{Name: proto.String(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]), RowsEstimate: parseOptionalUint(r.Rows[i][2])}
 	}
 	return out, nil
 }
 
-func number(s *string) *uint64 {
+func parseOptionalUint(s *string) *uint64 {
 	if s == nil {
 		return nil
 	}

@@ -1,9 +1,3 @@
-// Package sidecar keeps Pelorus' own database in each server, `_pelorus`, as this release wants it: heartbeats, reigns, and
-// the redo and decision rows of transactions across shards. What is missing is added in place; columns are only ever
-// added, at the end and with a default, so that servers with an older and a newer sidecar replicate from each other.
-//
-// It writes nothing to the binary log: each server gets the same tables by its own agent, and a fresh server has no
-// position before replication begins. It never drops or changes a column, and it never touches another database.
 package sidecar
 
 import (
@@ -16,13 +10,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Database is the name of the sidecar database.
-const Database = "_pelorus"
+// SidecarDatabase is the name of the database that Pelorus keeps on each server. It holds heartbeats, term markers, stream state, and the redo and decision rows of cross-shard transactions.
+//
+// On a managed server the agent creates it outside the binlog, so a new server has an empty GTID position until replication starts.
+const SidecarDatabase = "_pelorus"
 
-// Version grows with each change of the tables.
-const Version = 3
+// SidecarVersion is incremented with each change to the sidecar tables.
+const SidecarVersion = 3
 
-// Table is a table as it should be.
+// Table is the desired definition of a sidecar table.
 type Table struct {
 	Name    string
 	Columns []Column
@@ -31,38 +27,38 @@ type Table struct {
 	Indexes []Index
 }
 
-// Column is a column as it should be; Definition is everything after the name.
+// Column is the desired definition of a column. Definition is the DDL after the name.
 type Column struct{ Name, Definition string }
 
-// Index is a secondary index as it should be.
+// Index is the desired definition of a secondary index.
 type Index struct {
 	Name    string
 	Columns []string
 }
 
-// Tables are the tables of this release.
-func Tables() []Table {
+// SidecarTables returns the sidecar tables of this release. Columns are never dropped or changed. New ones are appended with a default, so that servers with different sidecar versions can replicate from each other.
+func SidecarTables() []Table {
 	const created = "timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6)"
 	return []Table{
 		{
 			Name: "meta", Primary: []string{"name"},
 			Columns: []Column{{"name", "varbinary(64) NOT NULL"}, {"value", "varbinary(1024) NOT NULL"}},
 		},
-		{ // one row per server that ever reigned, id is the tablet's number; ts is UTC
+		{ // one row per server that has been primary; id is the tablet UID, ts is UTC
 			Name: "heartbeat", Primary: []string{"id"},
 			Columns: []Column{
 				{"id", "int unsigned NOT NULL"}, {"ts", "datetime(6) NOT NULL"}, {"term", "bigint unsigned NOT NULL"},
 				{"alias", "varbinary(128) NOT NULL"},
 			},
 		},
-		{ // the first transaction of each reign
+		{ // term markers: the first transaction of each primary term
 			Name: "reign", Primary: []string{"term"},
 			Columns: []Column{
 				{"term", "bigint unsigned NOT NULL"}, {"alias", "varbinary(128) NOT NULL"},
 				{"started_at", "datetime(6) NOT NULL"},
 			},
 		},
-		{ // what a shard has promised to do if the transaction is decided for; one row, seq 0, per transaction
+		{ // statements to replay if the decision is commit; one row (seq 0) per transaction
 			Name: "redo", Primary: []string{"txn_id", "seq"},
 			Columns: []Column{
 				{"txn_id", "varbinary(64) NOT NULL"}, {"seq", "int unsigned NOT NULL"}, {"term", "bigint unsigned NOT NULL"},
@@ -73,7 +69,7 @@ func Tables() []Table {
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
 		},
-		{ // the verdict, on the first participant only
+		{ // the commit decision, on the first participant only
 			Name: "decision", Primary: []string{"txn_id"},
 			Columns: []Column{
 				{"txn_id", "varbinary(64) NOT NULL"}, {"state", "enum('commit','abort') NOT NULL"},
@@ -81,34 +77,33 @@ func Tables() []Table {
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
 		},
-		{ // how far the streams of rows into this shard have come; package move knows what is in it
+		{ // progress of the streams into this shard; package move defines the contents
 			Name: "stream", Primary: []string{"id"},
 			Columns: []Column{
 				{"id", "varbinary(190) NOT NULL"}, {"epoch", "bigint unsigned NOT NULL"}, {"position", "longblob NOT NULL"}, {"progress", "longblob NOT NULL"},
 				{"updated_at", created + " ON UPDATE CURRENT_TIMESTAMP(6)"},
 			},
 		},
-		{ // rows of which several streams into this shard have said different things
+		{ // conflict keys: rows that several streams wrote inconsistently
 			Name: "doubt", Primary: []string{"stream", "id"},
 			Columns: []Column{{"stream", "varbinary(190) NOT NULL"}, {"id", "binary(32) NOT NULL"}, {"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"}},
 		},
 	}
 }
 
-// Existing is what a server has: columns and indexes by table.
-type Existing struct {
+// SidecarSchema holds the columns and indexes that exist on a server, by table.
+type SidecarSchema struct {
 	Columns map[string]map[string]bool
 	Indexes map[string]map[string]bool
 	// Version is 0 when there is no sidecar yet.
 	Version int
 }
 
-// Plan lists the statements that bring a server from what it has to what is wanted; none if nothing is missing. A sidecar
-// of a newer release has all that this one wants.
-func Plan(want []Table, have Existing, version int) []string {
+// PlanSidecar returns the statements that upgrade the existing schema to the desired one, or none if nothing is missing. The sidecar of a newer release needs no changes.
+func PlanSidecar(want []Table, have SidecarSchema, version int) []string {
 	var out []string
 	if have.Version == 0 {
-		out = append(out, "CREATE DATABASE IF NOT EXISTS "+value.Ident(Database)+" DEFAULT CHARACTER SET utf8mb4")
+		out = append(out, "CREATE DATABASE IF NOT EXISTS "+value.Ident(SidecarDatabase)+" DEFAULT CHARACTER SET utf8mb4")
 	}
 	for _, t := range want {
 		columns, ok := have.Columns[t.Name]
@@ -119,7 +114,7 @@ func Plan(want []Table, have Existing, version int) []string {
 		out = append(out, t.alter(columns, have.Indexes[t.Name])...)
 	}
 	if have.Version < version {
-		out = append(out, fmt.Sprintf("REPLACE INTO %s.meta (name, value) VALUES ('version', '%d')", Database, version))
+		out = append(out, fmt.Sprintf("REPLACE INTO %s.meta (name, value) VALUES ('version', '%d')", SidecarDatabase, version))
 	}
 	return out
 }
@@ -134,7 +129,7 @@ func (t Table) create() string {
 		lines = append(lines, "KEY "+value.Ident(i.Name)+" ("+identList(i.Columns)+")")
 	}
 	return fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s.%s (%s) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4",
-		Database, value.Ident(t.Name), strings.Join(lines, ", "))
+		SidecarDatabase, value.Ident(t.Name), strings.Join(lines, ", "))
 }
 
 func (t Table) alter(columns, indexes map[string]bool) []string {
@@ -152,7 +147,7 @@ func (t Table) alter(columns, indexes map[string]bool) []string {
 	if len(add) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("ALTER TABLE %s.%s %s", Database, value.Ident(t.Name), strings.Join(add, ", "))}
+	return []string{fmt.Sprintf("ALTER TABLE %s.%s %s", SidecarDatabase, value.Ident(t.Name), strings.Join(add, ", "))}
 }
 
 func identList(names []string) string {
@@ -163,19 +158,19 @@ func identList(names []string) string {
 	return strings.Join(quoted, ", ")
 }
 
-// Read says what the server has.
-func Read(ctx context.Context, q Querier) (Existing, error) {
-	e := Existing{Columns: map[string]map[string]bool{}, Indexes: map[string]map[string]bool{}}
+// ReadSidecar returns the sidecar schema that exists on the server.
+func ReadSidecar(ctx context.Context, q Querier) (SidecarSchema, error) {
+	e := SidecarSchema{Columns: map[string]map[string]bool{}, Indexes: map[string]map[string]bool{}}
 	for _, part := range []struct {
 		query string
 		into  map[string]map[string]bool
 	}{
-		{"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = '" + Database + "'", e.Columns},
-		{"SELECT DISTINCT table_name, index_name FROM information_schema.statistics WHERE table_schema = '" + Database + "'", e.Indexes},
+		{"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = '" + SidecarDatabase + "'", e.Columns},
+		{"SELECT DISTINCT table_name, index_name FROM information_schema.statistics WHERE table_schema = '" + SidecarDatabase + "'", e.Indexes},
 	} {
 		r, err := q.Query(ctx, part.query)
 		if err != nil {
-			return e, fmt.Errorf("read the tables of %s: %w", Database, err)
+			return e, fmt.Errorf("read the tables of %s: %w", SidecarDatabase, err)
 		}
 		for i := range r.Rows {
 			table := r.Text(i, 0)
@@ -188,13 +183,13 @@ func Read(ctx context.Context, q Querier) (Existing, error) {
 	if e.Columns["meta"] == nil {
 		return e, nil
 	}
-	r, err := q.Query(ctx, "SELECT value FROM "+Database+".meta WHERE name = 'version'")
+	r, err := q.Query(ctx, "SELECT value FROM "+SidecarDatabase+".meta WHERE name = 'version'")
 	if err != nil {
-		return e, fmt.Errorf("read the version of %s: %w", Database, err)
+		return e, fmt.Errorf("read the version of %s: %w", SidecarDatabase, err)
 	}
 	if v := r.Text(0, 0); v != "" {
 		if e.Version, err = strconv.Atoi(v); err != nil {
-			return e, fmt.Errorf("the version of %s is %q: %w", Database, v, err)
+			return e, fmt.Errorf("the version of %s is %q: %w", SidecarDatabase, v, err)
 		}
 	}
 	return e, nil

@@ -10,74 +10,73 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// Beat writes the primary's heartbeat row: one row per server, so that it never conflicts with another's. With semi-sync
-// it waits for its acknowledgement as any commit does.
-func (r *Reader) Beat(ctx context.Context, uid uint32, alias string, term uint64) error {
-	return r.db.Exec(ctx, fmt.Sprintf(beatPrefix+"VALUES (%d, UTC_TIMESTAMP(6), %d, '%s')"+
+// WriteHeartbeat writes the primary's heartbeat row. Each server has its own row, so the writes never conflict. Like any commit, it waits for a semi-sync ACK.
+func (r *Reader) WriteHeartbeat(ctx context.Context, uid uint32, alias string, term uint64) error {
+	return r.db.Exec(ctx, fmt.Sprintf(heartbeatPrefix+"VALUES (%d, UTC_TIMESTAMP(6), %d, '%s')"+
 		" ON DUPLICATE KEY UPDATE ts = VALUES(ts), term = VALUES(term), alias = VALUES(alias)", uid, term, alias))
 }
 
-const beatPrefix = "INSERT INTO " + flavor.Sidecar + ".heartbeat (id, ts, term, alias) "
+const heartbeatPrefix = "INSERT INTO " + flavor.Sidecar + ".heartbeat (id, ts, term, alias) "
 
-// killBeats ends the sessions that write a heartbeat, and says how many there were.
-func (r *Reader) killBeats(ctx context.Context) (open int, err error) {
+// killHeartbeats kills the sessions that are writing a heartbeat and returns their number.
+func (r *Reader) killHeartbeats(ctx context.Context) (running int, err error) {
 	list, err := r.db.Query(ctx, "SHOW FULL PROCESSLIST")
 	if err != nil {
-		return 0, fmt.Errorf("look for the heartbeat: %w", err)
+		return 0, fmt.Errorf("find the heartbeat session: %w", err)
 	}
 	for i := range list.Rows {
 		session := list.Map(i)
-		if !strings.HasPrefix(session["Info"], beatPrefix) {
+		if !strings.HasPrefix(session["Info"], heartbeatPrefix) {
 			continue
 		}
-		open++
+		running++
 		if err := r.db.Exec(ctx, "KILL "+session["Id"]); err != nil && dba.Errno(err) != errNoSuchThread {
-			return open, fmt.Errorf("end the heartbeat: %w", err)
+			return running, fmt.Errorf("kill the heartbeat session: %w", err)
 		}
 	}
-	return open, nil
+	return running, nil
 }
 
-// errNoSuchThread is the servers' error for KILL of a session that is gone.
+// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
 const errNoSuchThread = 1094
 
-// gentleBeat is how long a heartbeat that is under way gets to end by itself, and killedBeat the pause between two looks after that.
+// heartbeatGracePeriod is how long a running heartbeat gets to finish. heartbeatKillInterval is the delay between kill attempts after that.
 const (
-	gentleBeat = 200 * time.Millisecond
-	killedBeat = 20 * time.Millisecond
+	heartbeatGracePeriod  = 200 * time.Millisecond
+	heartbeatKillInterval = 20 * time.Millisecond
 )
 
-// EndBeat ends the heartbeat that is under way, by force if a lock holds it up; beating is closed when its Beat has returned, and nil before
-// the first. The heartbeat is the administrator's, whom a read-only server does not hold back: if it came after the final position of a reign it
-// would be a transaction that only this server has. The caller has seen to it that none begins any more. waited is false if there was none.
-func (r *Reader) EndBeat(ctx context.Context, beating <-chan struct{}) (waited bool, err error) {
+// StopHeartbeat waits for the running heartbeat write, and kills it if it is blocked. Heartbeats use the DBA account, which read_only does not stop. One that committed after the term's final position would be an errant transaction.
+//
+// The caller must ensure that no new heartbeat starts. done is closed when WriteHeartbeat returns, and is nil before the first call. waited is false if no heartbeat was running.
+func (r *Reader) StopHeartbeat(ctx context.Context, done <-chan struct{}) (waited bool, err error) {
 	select {
-	case <-beating:
+	case <-done:
 		return false, nil
 	default:
-		if beating == nil {
+		if done == nil {
 			return false, nil
 		}
 	}
-	if endsWithin(ctx, beating, gentleBeat) {
+	if closedWithin(ctx, done, heartbeatGracePeriod) {
 		return true, nil
 	}
 	for {
-		open, err := r.killBeats(ctx)
+		running, err := r.killHeartbeats(ctx)
 		if err != nil {
 			return true, err
 		}
-		if endsWithin(ctx, beating, killedBeat) && open == 0 {
+		if closedWithin(ctx, done, heartbeatKillInterval) && running == 0 {
 			return true, nil
 		}
 		if ctx.Err() != nil {
-			return true, fmt.Errorf("end the heartbeat that is under way: %w", ctx.Err())
+			return true, fmt.Errorf("stop the running heartbeat: %w", ctx.Err())
 		}
 	}
 }
 
-// endsWithin says whether a channel is closed within a time.
-func endsWithin(ctx context.Context, c <-chan struct{}, limit time.Duration) bool {
+// closedWithin reports whether c is closed within limit.
+func closedWithin(ctx context.Context, c <-chan struct{}, limit time.Duration) bool {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
 	select {

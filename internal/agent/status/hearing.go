@@ -9,23 +9,20 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// silenceLeast is how long a receiver of which nothing was ever seen to come must have been watched before that is told:
-// four heartbeats.
-const silenceLeast = 2 * time.Second
+// minIdleObservation is how long a receiver that has never advanced must be observed before its idle time is reported. It equals four heartbeat periods.
+const minIdleObservation = 2 * time.Second
 
-// hearing tells for how long a receiver has got nothing, by what it has received, where it reads in the source's binary log, and how many heartbeats it has
-// counted, of which none come while a large transaction does: servers themselves call a receiver running for up to a minute after its source fell silent. It is
-// safe for concurrent use.
-type hearing struct {
+// idleTracker measures how long a receiver has had no data from its source. The server itself reports the receiver as running for up to a minute after the source goes silent. The tracker watches the received GTIDs, the heartbeat count and the read position in the source's binlog. Only the last advances during a large transaction. It is safe for concurrent use.
+type idleTracker struct {
 	mu sync.Mutex
-	// mark is what had been got at the last look, since when it has been that; moved says that it was ever seen to change.
-	mark  heardMark
-	since time.Time
-	moved bool
+	// mark is the last observed progress, and since is when it was first seen. advanced is true if it has ever changed.
+	mark     receiverProgress
+	since    time.Time
+	advanced bool
 }
 
-// heardMark is what a receiver has got from its source so far.
-type heardMark struct {
+// receiverProgress identifies how much a receiver has read from its source.
+type receiverProgress struct {
 	source     string
 	port       uint32
 	received   string
@@ -33,21 +30,21 @@ type heardMark struct {
 	heartbeats uint64
 }
 
-// silentFor looks at the status of replication, and at where the receiver reads, and says for how long nothing has come; nil if that is not known.
-func (h *hearing) silentFor(p *tabletv1.ReplicationStatus, read string, now time.Time) *durationpb.Duration {
+// idleTime records the replication status and read position, and returns the time since either last advanced. It returns nil if that is unknown.
+func (h *idleTracker) idleTime(p *tabletv1.ReplicationStatus, read string, now time.Time) *durationpb.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	mark := heardMark{p.GetSourceHost(), p.GetSourcePort(), p.GetReceived(), read, p.GetHeartbeats()}
+	mark := receiverProgress{p.GetSourceHost(), p.GetSourcePort(), p.GetReceived(), read, p.GetHeartbeats()}
 	switch {
 	case p.Received == nil && p.Heartbeats == nil:
-		h.mark, h.since, h.moved = heardMark{}, time.Time{}, false
+		h.mark, h.since, h.advanced = receiverProgress{}, time.Time{}, false
 		return nil
 	case h.since.IsZero() || mark.source != h.mark.source || mark.port != h.mark.port:
-		h.mark, h.since, h.moved = mark, now, false
+		h.mark, h.since, h.advanced = mark, now, false
 	case mark != h.mark:
-		h.mark, h.since, h.moved = mark, now, true
+		h.mark, h.since, h.advanced = mark, now, true
 	}
-	if silent := now.Sub(h.since); h.moved || silent >= silenceLeast {
+	if silent := now.Sub(h.since); h.advanced || silent >= minIdleObservation {
 		return durationpb.New(silent)
 	}
 	return nil

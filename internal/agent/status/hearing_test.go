@@ -9,14 +9,14 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-func TestHearing(t *testing.T) {
-	var h hearing
+func TestIdleTracker(t *testing.T) {
+	var h idleTracker
 	start := time.Now()
 	read := "binlog.1:4"
-	look := func(at time.Duration, change func(*tabletv1.ReplicationStatus)) string {
+	observe := func(at time.Duration, change func(*tabletv1.ReplicationStatus)) string {
 		p := &tabletv1.ReplicationStatus{SourceHost: proto.String("h"), SourcePort: proto.Uint32(1), Received: proto.String("0-1-9"), Heartbeats: proto.Uint64(3)}
 		change(p)
-		if d := h.silentFor(p, read, start.Add(at)); d != nil {
+		if d := h.idleTime(p, read, start.Add(at)); d != nil {
 			return d.AsDuration().String()
 		}
 		return "unknown"
@@ -44,7 +44,7 @@ func TestHearing(t *testing.T) {
 		{8 * time.Second, same, "unknown"},
 	}
 	for _, s := range steps {
-		if got := look(s.at, s.change); got != s.want {
+		if got := observe(s.at, s.change); got != s.want {
 			t.Errorf("at %s: %s, want %s", s.at, got, s.want)
 		}
 	}

@@ -7,17 +7,17 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// Hub holds the last status and tells everybody who waits about a new one. Statuses are not changed once published.
+// Hub holds the latest status and notifies waiters of updates. A published status must not be modified.
 type Hub struct {
 	mu   sync.Mutex
 	last *tabletv1.FullStatus
 	next chan struct{}
 }
 
-// NewHub makes a hub without a status.
+// NewHub creates a hub with no status.
 func NewHub() *Hub { return &Hub{next: make(chan struct{})} }
 
-// Publish makes s the last status.
+// Publish stores s as the latest status and wakes all waiters.
 func (h *Hub) Publish(s *tabletv1.FullStatus) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -33,8 +33,7 @@ func (h *Hub) Last() (*tabletv1.FullStatus, <-chan struct{}) {
 	return h.last, h.next
 }
 
-// Wait returns the next status after the one that it is given (nil for the first), or ctx's error. Statuses that came
-// meanwhile are skipped: a slow reader gets the newest.
+// Wait blocks until there is a status other than seen, which may be nil, or until ctx is done. A slow reader skips intermediate statuses and gets the latest.
 func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.FullStatus, error) {
 	for {
 		last, next := h.Last()
@@ -49,7 +48,7 @@ func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.Fu
 	}
 }
 
-// Capabilities are what this release of the agent can do, for peers of other releases.
+// Capabilities lists the features of this agent release, for nodes that run other releases.
 func Capabilities() []string {
 	return []string{"full_status_1", "full_status_2", "promote_1", "demote_1", "set_source_1", "receiver_hold_1", "wait_position_1", "execute_sql_1", "get_schema_1",
 		"lease_1", "confirm_reign_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_extra_1", "clone_1", "streams_1"}

@@ -6,35 +6,35 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// Metrics are a tablet's figures for Prometheus. An unknown value leaves its series out.
+// Metrics holds a tablet's Prometheus gauges. The series of an unknown value is omitted.
 type Metrics struct {
 	gauges map[string]*prometheus.GaugeVec
 }
 
-// gaugeHelp names the figures.
+// gaugeHelp maps each gauge name to its help text.
 func gaugeHelp() map[string]string {
 	return map[string]string{
 		"term":                  "Newest term of the shard that the agent has seen.",
-		"fenced":                "1 while the agent holds the server closed to writes.",
-		"server_responding":     "1 if the server answers the agent.",
+		"fenced":                "1 while the agent keeps the server fenced against writes.",
+		"server_responding":     "1 if the server responds to the agent.",
 		"server_read_only":      "1 if the server is read-only.",
 		"threads_connected":     "Connections to the server.",
-		"threads_running":       "Connections that run a statement.",
-		"stuck_commits":         "Commits that have waited for an acknowledgement for a second or more.",
-		"disk_free_bytes":       "Free space where the server writes.",
-		"probe_seconds":         "How long the server took to tell its state.",
+		"threads_running":       "Connections that are running a statement.",
+		"stuck_commits":         "Commits that have waited at least one second for a semi-sync ACK.",
+		"disk_free_bytes":       "Free space on the server's data file system.",
+		"probe_seconds":         "Duration of the last server state query.",
 		"heartbeat_lag_seconds": "Age of the newest heartbeat of the primary.",
-		"seconds_behind":        "The server's own figure of its lag.",
-		"redo_undecided":        "Transactions across shards that wait for their decision.",
+		"seconds_behind":        "Replication lag reported by the server (Seconds_Behind_Source).",
+		"redo_undecided":        "Cross-shard transactions that are waiting for a commit decision.",
 	}
 }
 
-// NewMetrics registers the figures of a tablet.
+// NewMetrics registers the gauges of a tablet.
 func NewMetrics(registry prometheus.Registerer, tablet, keyspace, shard string) *Metrics {
 	m := &Metrics{gauges: map[string]*prometheus.GaugeVec{}}
 	labels := prometheus.Labels{"tablet": tablet, "keyspace": keyspace, "shard": shard}
 	for name, help := range gaugeHelp() {
-		// A vector without labels, because only a vector can be without a value.
+		// Use a vector without variable labels, because a plain gauge cannot be left unset.
 		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "pelorus", Subsystem: "tablet", Name: name, Help: help, ConstLabels: labels}, nil)
 		registry.MustRegister(g)
 		m.gauges[name] = g
@@ -42,7 +42,7 @@ func NewMetrics(registry prometheus.Registerer, tablet, keyspace, shard string) 
 	return m
 }
 
-// Update takes the figures from a status.
+// Update sets the gauges from a status.
 func (m *Metrics) Update(s *tabletv1.FullStatus) {
 	set := func(name string, known bool, v float64) {
 		if known {

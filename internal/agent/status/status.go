@@ -1,8 +1,6 @@
-// Package status reads what an agent knows of its server at first hand, and hands it to who listens. What could not be read
-// is absent and its reason is in the status: an absent field never means zero or false.
+// Package health collects and publishes the status of a tablet's server and host. It polls the server, writes the primary's heartbeat, and detects host pauses and blocked disk writes. Interpreting the status is left to its readers.
 //
-// It changes nothing on the server but the primary's heartbeat row, draws no conclusions, and asks few and cheap
-// questions: five statements, about a millisecond, twice a second.
+// A field that could not be read is absent, with the reason recorded in the status. An absent field never means zero or false. A poll is cheap: five statements that take about a millisecond, twice a second.
 package status
 
 import (
@@ -22,8 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// readTime bounds one reading; a server that does not answer within it is reported as not responding.
-const readTime = 2 * time.Second
+// readTimeout bounds one status read. A slower server is reported as not responding.
+const readTimeout = 2 * time.Second
 
 // Reader reads the status of one server. It is safe for concurrent use.
 type Reader struct {
@@ -31,44 +29,43 @@ type Reader struct {
 	// dir is on the file system that the server writes to.
 	dir string
 	app string
-	// settings are those of semi-sync.
-	settings repl.Settings
+	// settings reads the semi-sync settings.
+	settings repl.SemiSyncReader
 
 	mu sync.Mutex
 	fl *flavor.Flavor
-	// MariaDB counts received heartbeats and does not say when the last one came.
-	heartbeats uint64
-	lastBeat   time.Time
-	heard      hearing
+	// MariaDB reports the number of received heartbeats but not the time of the last one.
+	heartbeats      uint64
+	lastHeartbeatAt time.Time
+	idle            idleTracker
 }
 
-// NewReader makes a reader for the server behind db, whose data lie below dir. app is the user of applications.
+// NewReader creates a Reader for the server behind db, whose data is under dir. app is the application user.
 func NewReader(db *dba.DB, dir, app string) *Reader { return &Reader{db: db, dir: dir, app: app} }
 
-// Use tells the reader what the server is; until then only that it answers is reported.
-func (r *Reader) Use(fl *flavor.Flavor) {
+// SetFlavor sets the server's flavor. Until then, Read queries only whether the server responds.
+func (r *Reader) SetFlavor(fl *flavor.Flavor) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.fl = fl
 }
 
-// reading is one status while it is being made.
-type reading struct {
+// statusBuilder holds a status while it is being assembled.
+type statusBuilder struct {
 	out *tabletv1.FullStatus
 	fl  *flavor.Flavor
 }
 
-func (g *reading) unknown(field string, err error) {
+func (g *statusBuilder) unknown(field string, err error) {
 	g.out.Unknowns[field] = err.Error()
 }
 
-// Read fills in what the server tells: its state, replication, semi-sync, lag and redo. out.Server may already hold what
-// the agent knows of the process.
+// Read fills out with the server's state and its replication, semi-sync, lag and redo status. out.Server may already contain the agent's process information.
 func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
-	ctx, cancel := context.WithTimeout(ctx, readTime)
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	r.mu.Lock()
-	g := &reading{out: out, fl: r.fl}
+	g := &statusBuilder{out: out, fl: r.fl}
 	r.mu.Unlock()
 	if out.Unknowns == nil {
 		out.Unknowns = map[string]string{}
@@ -101,7 +98,7 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 	r.sidecar(ctx, g)
 }
 
-func (r *Reader) disk(g *reading) {
+func (r *Reader) disk(g *statusBuilder) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(r.dir, &fs); err != nil {
 		g.unknown("server.disk_free_bytes", err)
@@ -111,16 +108,16 @@ func (r *Reader) disk(g *reading) {
 	}
 	g.out.Server.DiskFreeBytes = proto.Uint64(fs.Bavail * uint64(fs.Bsize))
 	g.out.Server.DiskTotalBytes = proto.Uint64(fs.Blocks * uint64(fs.Bsize))
-	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly()) // a write may have shown it
+	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly()) // the disk probe may have detected it
 }
 
-func (r *Reader) server(ctx context.Context, g *reading) (flavor.State, error) {
+func (r *Reader) server(ctx context.Context, g *statusBuilder) (flavor.State, error) {
 	res, err := r.db.Query(ctx, g.fl.StateQuery())
 	if err != nil {
 		return flavor.State{}, err
 	}
 	if len(res.Rows) != 1 {
-		return flavor.State{}, fmt.Errorf("the server's state has %d rows", len(res.Rows))
+		return flavor.State{}, fmt.Errorf("the server state query returned %d rows", len(res.Rows))
 	}
 	st := g.fl.ParseState(res.Map(0))
 	s := g.out.Server
@@ -129,17 +126,17 @@ func (r *Reader) server(ctx context.Context, g *reading) (flavor.State, error) {
 	s.Executed, s.Purged, s.BinlogPos, s.BinlogState = st.Executed, st.Purged, st.BinlogPos, st.BinlogState
 	if g.fl.IsMariaDB() {
 		for _, f := range []string{"server_uuid", "super_read_only", "offline_mode", "purged"} {
-			g.out.Unknowns["server."+f] = "MariaDB has no such thing"
+			g.out.Unknowns["server."+f] = "not available on MariaDB"
 		}
 	} else {
 		for _, f := range []string{"binlog_pos", "binlog_state"} {
-			g.out.Unknowns["server."+f] = "MySQL has no such thing"
+			g.out.Unknowns["server."+f] = "not available on MySQL"
 		}
 	}
 	return st, nil
 }
 
-func (r *Reader) replication(ctx context.Context, g *reading, st flavor.State) {
+func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.State) {
 	res, err := r.db.Query(ctx, g.fl.ReplicaStatusQuery())
 	if err != nil {
 		g.unknown("replication", err)
@@ -160,28 +157,28 @@ func (r *Reader) replication(ctx context.Context, g *reading, st flavor.State) {
 		p.Delay = durationpb.New(time.Duration(*rs.Delay) * time.Second)
 	}
 	if len(res.Rows) > 1 {
-		g.out.Unknowns["replication"] = fmt.Sprintf("the server has %d sources, this is the first", len(res.Rows))
+		g.out.Unknowns["replication"] = fmt.Sprintf("the server has %d sources; only the first is reported", len(res.Rows))
 	}
 	if p.Received == nil {
-		g.out.Unknowns["replication.received"] = "the server does not know: it has received nothing since its start"
+		g.out.Unknowns["replication.received"] = "the server has received nothing since it started"
 	}
 	g.out.Replication = p
 	g.lag().SecondsBehind = rs.SecondsBehind
 	if rs.SecondsBehind == nil {
-		g.out.Unknowns["lag.seconds_behind"] = "the server does not say: its replication does not run"
+		g.out.Unknowns["lag.seconds_behind"] = "replication is not running"
 	}
 	if g.fl.IsMariaDB() {
-		g.out.Unknowns["replication.source_uuid"] = "MariaDB has no such thing"
+		g.out.Unknowns["replication.source_uuid"] = "not available on MariaDB"
 	}
 	r.heartbeatsReceived(ctx, g, rs)
 	if p.LastHeartbeatAt == nil && p.Heartbeats != nil {
-		g.out.Unknowns["replication.last_heartbeat_at"] = "none has come yet: a source sends none while it has transactions to send"
+		g.out.Unknowns["replication.last_heartbeat_at"] = "no heartbeat received yet; a source sends heartbeats only when idle"
 	}
-	p.SilentFor = r.heard.silentFor(p, rs.ReadPosition, time.Now())
+	p.SilentFor = r.idle.idleTime(p, rs.ReadPosition, time.Now())
 }
 
-// heartbeatsReceived tells when the receiver last heard from its source: MySQL says so, for MariaDB the counter is watched.
-func (r *Reader) heartbeatsReceived(ctx context.Context, g *reading, rs flavor.ReplicaStatus) {
+// heartbeatsReceived fills in the receiver's heartbeat fields. MySQL reports the time of the last heartbeat. For MariaDB it is derived from the counter.
+func (r *Reader) heartbeatsReceived(ctx context.Context, g *statusBuilder, rs flavor.ReplicaStatus) {
 	p := g.out.Replication
 	if g.fl.IsMariaDB() {
 		p.Heartbeats = rs.Heartbeats
@@ -189,7 +186,7 @@ func (r *Reader) heartbeatsReceived(ctx context.Context, g *reading, rs flavor.R
 			p.HeartbeatPeriod = durationpb.New(time.Duration(*rs.HeartbeatMS) * time.Millisecond)
 		}
 		if rs.Heartbeats != nil {
-			p.LastHeartbeatAt = r.noteHeartbeats(*rs.Heartbeats)
+			p.LastHeartbeatAt = r.trackHeartbeats(*rs.Heartbeats)
 		}
 		return
 	}
@@ -198,7 +195,7 @@ func (r *Reader) heartbeatsReceived(ctx context.Context, g *reading, rs flavor.R
 		" USING (CHANNEL_NAME)")
 	if err != nil || len(res.Rows) == 0 {
 		if err == nil {
-			err = fmt.Errorf("no row about the receiver")
+			err = fmt.Errorf("performance_schema has no row for the receiver")
 		}
 		g.unknown("replication.heartbeats", err)
 		return
@@ -216,36 +213,36 @@ func (r *Reader) heartbeatsReceived(ctx context.Context, g *reading, rs flavor.R
 	}
 }
 
-// noteHeartbeats keeps when the counter last moved; nil before it was ever seen moving.
-func (r *Reader) noteHeartbeats(n uint64) *timestamppb.Timestamp {
+// trackHeartbeats returns when the heartbeat counter last changed, or nil if it never has.
+func (r *Reader) trackHeartbeats(n uint64) *timestamppb.Timestamp {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if n != r.heartbeats {
 		if n > 0 {
-			r.lastBeat = time.Now()
+			r.lastHeartbeatAt = time.Now()
 		}
 		r.heartbeats = n
 	}
-	if r.lastBeat.IsZero() {
+	if r.lastHeartbeatAt.IsZero() {
 		return nil
 	}
-	return timestamppb.New(r.lastBeat)
+	return timestamppb.New(r.lastHeartbeatAt)
 }
 
-func (g *reading) lag() *tabletv1.LagStatus {
+func (g *statusBuilder) lag() *tabletv1.LagStatus {
 	if g.out.Lag == nil {
 		g.out.Lag = &tabletv1.LagStatus{}
 	}
 	return g.out.Lag
 }
 
-func (r *Reader) semiSync(ctx context.Context, g *reading) {
-	family, settings, err := r.settings.Read(ctx, r.db, g.fl)
+func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
+	plugin, settings, err := r.settings.Read(ctx, r.db, g.fl)
 	if err != nil {
 		g.unknown("semi_sync", err)
 		return
 	}
-	if family == nil {
+	if plugin == nil {
 		g.out.SemiSync = &tabletv1.SemiSyncStatus{Available: proto.Bool(false)}
 		return
 	}
@@ -255,14 +252,14 @@ func (r *Reader) semiSync(ctx context.Context, g *reading) {
 		return
 	}
 	values := counters.Pairs()
-	ss := family.ParseSemiSync(settings, values)
+	ss := plugin.ParseSemiSync(settings, values)
 	g.out.SemiSync = &tabletv1.SemiSyncStatus{
 		Available: proto.Bool(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled, ReplicaActive: ss.ReplicaActive,
 		Clients: ss.Clients, WaitPoint: ss.WaitPoint, TimeoutMs: ss.TimeoutMS, NoTx: ss.NoTx,
 		WaitNoReplica: ss.WaitNoReplica, AckCount: ss.AckCount, YesTx: ss.YesTx,
 	}
 	if ss.AckCount == nil {
-		g.out.Unknowns["semi_sync.ack_count"] = "the server has no such setting: it waits for one"
+		g.out.Unknowns["semi_sync.ack_count"] = "not configurable on this server, which always waits for one ACK"
 	}
 	var n uint64
 	if _, err := fmt.Sscan(values["Threads_connected"], &n); err == nil {
@@ -276,10 +273,8 @@ func (r *Reader) semiSync(ctx context.Context, g *reading) {
 	}
 }
 
-// processes counts commits that have waited for an acknowledgement for a second or more, by the states of threads: the servers' own counter
-// knows only the leader of a group. Younger ones are on their way: one of the heartbeat is seen at every other look. It also looks whether an
-// applier is blocked.
-func (r *Reader) processes(ctx context.Context, g *reading) {
+// processes scans the process list for a blocked applier and for commits that have waited at least a second for a semi-sync ACK. The server's own counter includes only group commit leaders. Shorter waits are normal: about every other poll sees the heartbeat waiting.
+func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 	res, err := r.db.Query(ctx, "SHOW PROCESSLIST")
 	if err != nil {
 		g.unknown("server.stuck_commits", err)
@@ -317,8 +312,8 @@ func (r *Reader) processes(ctx context.Context, g *reading) {
 	}
 }
 
-// sidecar reads the last reign, the heartbeat of the newest term, and undecided promises, in one statement.
-func (r *Reader) sidecar(ctx context.Context, g *reading) {
+// sidecar reads the last term marker, the latest heartbeat and the undecided redo records in one statement.
+func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
 	const waiting = flavor.Sidecar + ".redo WHERE created_at < NOW(6) - INTERVAL 2 SECOND" // younger ones are being committed
 	const query = "SELECT (SELECT MAX(term) FROM " + flavor.Sidecar + ".reign)," +
 		" (SELECT TIMESTAMPDIFF(MICROSECOND, ts, UTC_TIMESTAMP(6)) FROM " + flavor.Sidecar + ".heartbeat ORDER BY term DESC, ts DESC LIMIT 1)," +

@@ -1,7 +1,3 @@
-// Package vitals is what an agent finds out about the machine that it shares with its server: whether it stood still, and
-// whether small writes to its disk, and the heartbeat's commits, come back.
-//
-// It judges nothing: what is blocked for how long, or stood still, is for those who read the status.
 package vitals
 
 import (
@@ -25,123 +21,122 @@ import (
 )
 
 const (
-	// clockTick is how often the agent looks at the clock to notice that it was stopped; a gap beyond pauseLeast is a pause.
-	clockTick  = 250 * time.Millisecond
-	pauseLeast = time.Second
-	// pauseKept is how long a pause stays in the status.
-	pauseKept = time.Minute
-	// diskTick is how often a small write beside the data is flushed.
-	diskTick = time.Second
-	// lastWrite is how long the agent's end waits for such a write that is under way.
-	lastWrite = time.Second
+	// clockCheckInterval is how often the agent reads the clock to detect pauses. A delay longer than minPause counts as a pause.
+	clockCheckInterval = 250 * time.Millisecond
+	minPause           = time.Second
+	// pauseRetention is how long a pause stays in the status.
+	pauseRetention = time.Minute
+	// diskProbeInterval is how often a small file next to the data is written and synced.
+	diskProbeInterval = time.Second
+	// probeShutdownTimeout is how long the agent's shutdown waits for a running disk probe.
+	probeShutdownTimeout = time.Second
 )
 
-// Vitals is what the agent finds out about its host, and about writes that do not come back. It is safe for concurrent use.
-type Vitals struct {
+// HostMonitor detects host pauses, blocked disk writes and blocked heartbeat commits. It is safe for concurrent use.
+type HostMonitor struct {
 	bootID string
 
 	mu sync.Mutex
-	// pausedFor and pausedUntil are the longest pause of late; zero without one.
+	// pausedFor and pausedUntil describe the longest recent pause. They are zero if there was none.
 	pausedFor   time.Duration
 	pausedUntil time.Time
-	// disk and commit are the writes under way.
-	disk, commit pending
-	// readOnly says that the file system has refused the last write as read-only. One that an error has made so need not say it of itself:
-	// ext4 of newer kernels goes on calling itself writable.
+	// disk and commit track the disk probe and the heartbeat commit.
+	disk, commit writeProbe
+	// readOnly is true if the last disk probe failed with EROFS. Mount flags are not enough: on newer kernels, ext4 still reports itself writable after an error has made it read-only.
 	readOnly bool
-	// starting says that this agent has launched the server and it does not greet yet.
+	// starting is true if this agent has launched the server and it does not respond yet.
 	starting bool
 }
 
-// pending is a write that is made again and again. It is known after the first attempt.
-type pending struct {
+// writeProbe tracks a periodic write. Its state is unknown until the first attempt.
+type writeProbe struct {
 	tried bool
-	// since is when the write that is under way began; zero while none is.
+	// since is when the running write started, or zero if none is running.
 	since time.Time
 }
 
-// New begins with nothing known but which start of the machine this is.
-func New() *Vitals {
-	v := &Vitals{}
+// NewHostMonitor creates a HostMonitor and reads the host's boot ID.
+func NewHostMonitor() *HostMonitor {
+	m := &HostMonitor{}
 	if b, err := os.ReadFile("/proc/sys/kernel/random/boot_id"); err == nil {
-		v.bootID = strings.TrimSpace(string(b))
+		m.bootID = strings.TrimSpace(string(b))
 	}
-	return v
+	return m
 }
 
-// BeginCommit notes that the heartbeat commits, and by the returned function that the commit has come back.
-func (v *Vitals) BeginCommit() (done func()) { return v.track(&v.commit) }
+// BeginCommit records the start of a heartbeat commit. Call done when the commit returns.
+func (m *HostMonitor) BeginCommit() (done func()) { return m.track(&m.commit) }
 
-// NoCommits notes that the heartbeat is not written any more.
-func (v *Vitals) NoCommits() { v.forget(&v.commit) }
+// ResetCommit marks the commit state as unknown because heartbeats are no longer written.
+func (m *HostMonitor) ResetCommit() { m.reset(&m.commit) }
 
-// track notes that a write begins, and by the returned function that it has come back, if only with an error.
-func (v *Vitals) track(p *pending) (done func()) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+// track records the start of a write. Call done when the write returns, even with an error.
+func (m *HostMonitor) track(p *writeProbe) (done func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	p.tried, p.since = true, time.Now()
 	return func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
+		m.mu.Lock()
+		defer m.mu.Unlock()
 		p.since = time.Time{}
 	}
 }
 
-// forget makes a write that is not made any more unknown.
-func (v *Vitals) forget(p *pending) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	*p = pending{}
+// reset marks the state of a discontinued probe as unknown.
+func (m *HostMonitor) reset(p *writeProbe) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	*p = writeProbe{}
 }
 
-// SetStarting notes whether this agent has launched the server and it does not greet yet.
-func (v *Vitals) SetStarting(on bool) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.starting = on
+// SetStarting records whether this agent has launched the server and it does not respond yet.
+func (m *HostMonitor) SetStarting(on bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.starting = on
 }
 
-// Starting says whether this agent has launched the server and it does not greet yet.
-func (v *Vitals) Starting() bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.starting
+// Starting reports whether this agent has launched the server and it does not respond yet.
+func (m *HostMonitor) Starting() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.starting
 }
 
-// ticked notes the time between two looks at the clock.
-func (v *Vitals) ticked(gap time.Duration, now time.Time) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if now.Sub(v.pausedUntil) > pauseKept {
-		v.pausedFor, v.pausedUntil = 0, time.Time{}
+// recordTick records the time between two clock checks.
+func (m *HostMonitor) recordTick(gap time.Duration, now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now.Sub(m.pausedUntil) > pauseRetention {
+		m.pausedFor, m.pausedUntil = 0, time.Time{}
 	}
-	if gap -= clockTick; gap > pauseLeast && gap >= v.pausedFor {
-		v.pausedFor, v.pausedUntil = gap, now
+	if gap -= clockCheckInterval; gap > minPause && gap >= m.pausedFor {
+		m.pausedFor, m.pausedUntil = gap, now
 	}
 }
 
-// Fill puts what is known into a status. managed says that the server is the agent's own, so that it knows of its starts.
-func (v *Vitals) Fill(s *tabletv1.FullStatus, managed bool, now time.Time) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
+// Fill adds the host's health to a status. managed is true if the agent starts the server, and therefore knows whether it is starting.
+func (m *HostMonitor) Fill(s *tabletv1.FullStatus, managed bool, now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	s.Host = &tabletv1.HostStatus{}
-	if v.bootID != "" {
-		s.Host.BootId = proto.String(v.bootID)
+	if m.bootID != "" {
+		s.Host.BootId = proto.String(m.bootID)
 	}
 	s.Host.PausedFor = durationpb.New(0)
-	if v.pausedFor > 0 && now.Sub(v.pausedUntil) <= pauseKept {
-		s.Host.PausedFor, s.Host.PausedUntil = durationpb.New(v.pausedFor), timestamppb.New(v.pausedUntil)
+	if m.pausedFor > 0 && now.Sub(m.pausedUntil) <= pauseRetention {
+		s.Host.PausedFor, s.Host.PausedUntil = durationpb.New(m.pausedFor), timestamppb.New(m.pausedUntil)
 	}
 	if managed {
-		s.Server.Starting = proto.Bool(v.starting)
+		s.Server.Starting = proto.Bool(m.starting)
 	}
-	if v.readOnly {
+	if m.readOnly {
 		s.Server.DiskReadOnly = proto.Bool(true)
 	}
-	s.Server.DiskBlockedFor, s.Server.CommitBlockedFor = v.disk.blockedFor(now), v.commit.blockedFor(now)
+	s.Server.DiskBlockedFor, s.Server.CommitBlockedFor = m.disk.blockedFor(now), m.commit.blockedFor(now)
 }
 
-func (p pending) blockedFor(now time.Time) *durationpb.Duration {
+func (p writeProbe) blockedFor(now time.Time) *durationpb.Duration {
 	switch {
 	case !p.tried:
 		return nil
@@ -151,30 +146,28 @@ func (p pending) blockedFor(now time.Time) *durationpb.Duration {
 	return durationpb.New(now.Sub(p.since))
 }
 
-// WatchClock notices pauses of the agent, which are mostly those of its host, until ctx ends. After one in which Go's clock stood still too,
-// so that the ages of all that is known are wrong, it calls resumed.
-func (v *Vitals) WatchClock(ctx context.Context, resumed func()) {
-	v.watchClock(ctx, standstill.Read, resumed)
+// WatchClock detects pauses of the agent, which are usually host pauses, until ctx is done. It calls resumed after a pause that Go's monotonic clock missed, because all cached data is then older than it appears.
+func (m *HostMonitor) WatchClock(ctx context.Context, resumed func()) {
+	m.watchClock(ctx, standstill.Read, resumed)
 }
 
-func (v *Vitals) watchClock(ctx context.Context, read func() standstill.Reading, resumed func()) {
+func (m *HostMonitor) watchClock(ctx context.Context, read func() standstill.Reading, resumed func()) {
 	last := read()
-	for pause(ctx, clockTick) {
+	for sleep(ctx, clockCheckInterval) {
 		now := read()
-		unseen := now.Unseen(last)
-		if v.ticked(now.Now.Sub(last.Now)+unseen, now.Now); unseen > pauseLeast {
+		suspended := now.PausedSince(last)
+		if m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now); suspended > minPause {
 			resumed()
 		}
 		last = now
 	}
 }
 
-// WatchDisk writes a small file into dir, beside the data, and flushes it, again and again, until ctx ends. That a write hangs is in the status;
-// a write that fails has come back, and what it says is in the log, once. At the end a write that hangs is not waited for.
-func (v *Vitals) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
+// WatchDisk periodically writes and syncs a small file in dir until ctx is done. A blocked write appears in the status. A failed write does not count as blocked and is logged once. At shutdown a blocked write is abandoned.
+func (m *HostMonitor) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 	path, failing := filepath.Join(dir, "disk.probe"), false
-	for pause(ctx, diskTick) {
-		done := v.track(&v.disk)
+	for sleep(ctx, diskProbeInterval) {
+		done := m.track(&m.disk)
 		written := make(chan error, 1)
 		go func() { written <- writeFlushed(path) }()
 		var err error
@@ -183,14 +176,14 @@ func (v *Vitals) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 		case <-ctx.Done():
 			select {
 			case err = <-written:
-			case <-time.After(lastWrite):
+			case <-time.After(probeShutdownTimeout):
 				return
 			}
 		}
 		done()
-		v.mu.Lock()
-		v.readOnly = errors.Is(err, syscall.EROFS)
-		v.mu.Unlock()
+		m.mu.Lock()
+		m.readOnly = errors.Is(err, syscall.EROFS)
+		m.mu.Unlock()
 		if (err != nil) != failing {
 			failing = err != nil
 			log.Warn("disk_probe", "failing", failing, "error", err)
@@ -201,20 +194,20 @@ func (v *Vitals) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 func writeFlushed(path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o640)
 	if err != nil {
-		return fmt.Errorf("try the disk: %w", err)
+		return fmt.Errorf("probe the disk: %w", err)
 	}
 	_, err = f.WriteString(time.Now().UTC().Format(time.RFC3339Nano) + "\n")
 	if err == nil {
 		err = f.Sync()
 	}
 	if err := errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("try the disk: %w", err)
+		return fmt.Errorf("probe the disk: %w", err)
 	}
 	return nil
 }
 
-// pause waits and says whether to go on.
-func pause(ctx context.Context, d time.Duration) bool {
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 		return false

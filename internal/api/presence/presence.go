@@ -1,8 +1,6 @@
-// Package presence is about fields that may be absent: whether all fields of a message can say so, which fields there are,
-// and how a message looks to somebody who was not told some of them.
+// Package presence inspects protobuf field presence. It lists the fields of a message, checks that each has explicit presence, and clears fields to simulate a sender that does not know them.
 //
-// It reads no value and decides nothing by one. Removing a field is for tests and for the agent's switch that makes it stand for
-// an older release.
+// Clearing fields is meant for tests and for the agent option that emulates an older release.
 package presence
 
 import (
@@ -15,14 +13,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// maxDepth bounds a path; the messages of Pelorus are at most three deep.
+// maxDepth limits the length of a Path. Pelorus messages nest at most three levels deep.
 const maxDepth = 8
 
-// Path is a field of a message by numbers: 12.4 is field 4 of the message in field 12. Below a list of messages it is the
-// field of each of them.
+// Path identifies a nested field by field numbers: 12.4 is field 4 of the message in field 12. A path through a repeated message field refers to every element.
 type Path []protoreflect.FieldNumber
 
-// String is the numbers with dots.
+// String returns the field numbers joined by dots.
 func (p Path) String() string {
 	parts := make([]string, len(p))
 	for i, n := range p {
@@ -31,8 +28,7 @@ func (p Path) String() string {
 	return strings.Join(parts, ".")
 }
 
-// ParsePaths reads paths that are separated by commas, such as "11,12.4", and checks that m has such fields. An empty text
-// is no path.
+// ParsePaths parses comma-separated paths, such as "11,12.4", and checks that m has these fields. An empty string yields no paths.
 func ParsePaths(m proto.Message, text string) ([]Path, error) {
 	if text == "" {
 		return nil, nil
@@ -42,15 +38,14 @@ func ParsePaths(m proto.Message, text string) ([]Path, error) {
 	for _, part := range strings.Split(text, ",") {
 		at := slices.IndexFunc(known, func(p Path) bool { return p.String() == strings.TrimSpace(part) })
 		if at < 0 {
-			return nil, fmt.Errorf("%s has no field %q: write numbers, such as 11 or 12.4", m.ProtoReflect().Descriptor().Name(), part)
+			return nil, fmt.Errorf("%s has no field %q; use field numbers, such as 11 or 12.4", m.ProtoReflect().Descriptor().Name(), part)
 		}
 		out = append(out, known[at])
 	}
 	return out, nil
 }
 
-// Paths lists all fields of a message and of the messages in it, those of other packages (such as timestamps) as a whole,
-// in the order of their numbers.
+// Paths lists the fields of m and its nested messages in field number order. It does not descend into well-known types such as timestamps.
 func Paths(m proto.Message) []Path {
 	var out []Path
 	walk(m.ProtoReflect().Descriptor(), nil, func(p Path, _ protoreflect.FieldDescriptor) { out = append(out, slices.Clone(p)) })
@@ -69,18 +64,18 @@ func walk(d protoreflect.MessageDescriptor, prefix Path, visit func(Path, protor
 	for _, f := range fields {
 		path := append(slices.Clone(prefix), f.Number())
 		visit(path, f)
-		if inner(f) {
+		if isNestedMessage(f) {
 			walk(f.Message(), path, visit)
 		}
 	}
 }
 
-// inner says whether a field holds messages of Pelorus' own.
-func inner(f protoreflect.FieldDescriptor) bool {
+// isNestedMessage reports whether f is a message field other than a map or a well-known type.
+func isNestedMessage(f protoreflect.FieldDescriptor) bool {
 	return f.Message() != nil && !f.IsMap() && f.Message().FullName().Parent() != "google.protobuf"
 }
 
-// Hide removes the fields from a message, as if its sender did not know them.
+// Hide clears the given fields of m, as if the sender did not know them.
 func Hide(m proto.Message, paths ...Path) {
 	for _, p := range paths {
 		hide(m.ProtoReflect(), p)
@@ -100,13 +95,12 @@ func hide(m protoreflect.Message, p Path) {
 		for i := range m.Get(f).List().Len() {
 			hide(m.Get(f).List().Get(i).Message(), p[1:])
 		}
-	case inner(f):
+	case isNestedMessage(f):
 		hide(m.Mutable(f).Message(), p[1:])
 	}
 }
 
-// Absent lists the fields that m does not have, by name, such as server.pid; of an absent message only the message itself. They come in the
-// order in which they are declared.
+// Absent returns the names of the unset fields of m, such as server.pid, in declaration order. An unset message is listed without its fields.
 func Absent(m proto.Message) []string { return absent(m.ProtoReflect(), "") }
 
 func absent(m protoreflect.Message, prefix string) []string {
@@ -117,15 +111,14 @@ func absent(m protoreflect.Message, prefix string) []string {
 		case f.IsList() || f.IsMap():
 		case !m.Has(f):
 			out = append(out, prefix+string(f.Name()))
-		case inner(f):
+		case isNestedMessage(f):
 			out = append(out, absent(m.Get(f).Message(), prefix+string(f.Name())+".")...)
 		}
 	}
 	return out
 }
 
-// Problems lists the fields in m, and in all messages in it, whose absence could be taken for a value. A list is only good as
-// the one field of a message of its own. Fields in except, by full name, are passed over.
+// Problems lists the fields of m and its nested messages for which "unset" cannot be distinguished from the zero value. A repeated field is accepted only as the sole field of a wrapper message. Fields whose full names are in except are skipped.
 func Problems(m proto.Message, except ...protoreflect.FullName) []string {
 	var out []string
 	walk(m.ProtoReflect().Descriptor(), nil, func(_ Path, f protoreflect.FieldDescriptor) {
@@ -143,10 +136,10 @@ func problem(f protoreflect.FieldDescriptor) string {
 	switch {
 	case f.IsList() || f.IsMap():
 		if f.ContainingMessage().Fields().Len() > 1 {
-			return "a list has no presence: wrap it in a message of its own"
+			return "repeated field has no presence; put it in a wrapper message"
 		}
 	case !f.HasPresence():
-		return "it has no explicit presence"
+		return "field has no explicit presence"
 	}
 	return ""
 }

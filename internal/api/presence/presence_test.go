@@ -14,8 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// TestEveryFieldHasPresence walks all that evidence consists of: a field whose absence cannot be told from zero would let
-// an old agent's silence, or an old record, be taken for a fact.
+// TestEveryFieldHasPresence checks every message that the orchestrator uses as evidence. Without explicit presence, a field missing from an old agent's status or an old record would be read as a reported zero.
 func TestEveryFieldHasPresence(t *testing.T) {
 	for _, m := range []proto.Message{
 		&tabletv1.FullStatus{}, &tabletv1.GetFullStatusResponse{}, &tabletv1.WatchStatusResponse{},
@@ -23,27 +22,27 @@ func TestEveryFieldHasPresence(t *testing.T) {
 		&orchv1.ControlNode{},
 		&tabletv1.ConfirmReignResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{}, &tabletv1.DemoteResponse{},
 	} {
-		// The map of reasons is about other fields: what it does not name is absent without a reason.
+		// The unknowns map is exempt. It only explains why other fields are unset, and a missing entry means that no reason was given.
 		for _, p := range presence.Problems(m, "pelorus.tablet.v1.FullStatus.unknowns") {
 			t.Error(p)
 		}
 	}
 	if n := len(presence.Paths(&tabletv1.FullStatus{})); n < 95 {
-		t.Errorf("only %d fields were looked at: the walk is broken", n)
+		t.Errorf("only %d fields were visited; the traversal is broken", n)
 	}
 }
 
-// TestProblemsAreFound proves that the rule refuses a bad field, by messages that are not part of a status.
+// TestProblemsAreFound checks that Problems detects fields without presence, using a message that is not part of a status.
 func TestProblemsAreFound(t *testing.T) {
 	if got := presence.Problems(&tabletv1.GetSchemaResponse{}); len(got) == 0 || !strings.Contains(got[0], "tables") {
-		t.Errorf("bare lists beside other fields are accepted: %v", got)
+		t.Errorf("unwrapped repeated fields were accepted: %v", got)
 	}
 	if got := presence.Problems(&tabletv1.FullStatus{}); len(got) != 1 {
-		t.Errorf("only the map of reasons is an exception: %v", got)
+		t.Errorf("want the unknowns map as the only problem, got %v", got)
 	}
 }
 
-func full() *tabletv1.FullStatus {
+func sampleStatus() *tabletv1.FullStatus {
 	peer := func(alias string) *tabletv1.Peer { return &tabletv1.Peer{Alias: &alias, Term: proto.Uint64(7)} }
 	return &tabletv1.FullStatus{
 		Alias: proto.String("a-1"), TakenAt: timestamppb.New(timestamppb.Now().AsTime()),
@@ -62,10 +61,10 @@ func TestHide(t *testing.T) {
 		{"12.1", func(s *tabletv1.FullStatus) { s.Server.Running = nil }},
 		{"12, 7", func(s *tabletv1.FullStatus) { s.Server, s.TakenAt = nil, nil }},
 		{"23.1.6", func(s *tabletv1.FullStatus) { s.Peers.List[0].Term, s.Peers.List[1].Term = nil, nil }},
-		{"13.6", func(*tabletv1.FullStatus) {}}, // what is not there anyway
+		{"13.6", func(*tabletv1.FullStatus) {}}, // already unset
 	}
 	for _, tt := range tests {
-		got, want := full(), full()
+		got, want := sampleStatus(), sampleStatus()
 		want.TakenAt = got.TakenAt
 		paths, err := presence.ParsePaths(got, tt.text)
 		if err != nil {
@@ -80,7 +79,7 @@ func TestHide(t *testing.T) {
 	}
 }
 
-func TestParsePathsRefuses(t *testing.T) {
+func TestParsePathsRejectsInvalidPaths(t *testing.T) {
 	for _, text := range []string{"0", "x", "12.999", "7.1", "1,", "12.1.1", "-1", "11,12.4,4711"} {
 		if got, err := presence.ParsePaths(&tabletv1.FullStatus{}, text); err == nil {
 			t.Errorf("%q gave %v", text, got)
@@ -89,7 +88,7 @@ func TestParsePathsRefuses(t *testing.T) {
 }
 
 func TestAbsent(t *testing.T) {
-	s := full()
+	s := sampleStatus()
 	s.Term, s.Server.Pid = proto.Uint64(0), nil
 	got := presence.Absent(s)
 	for name, want := range map[string]bool{

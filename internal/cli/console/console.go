@@ -1,7 +1,3 @@
-// Package console is what the commands of the command line share: where they read and write, the flags that all of them have, the client
-// of control, tables and JSON, words for what the API has as numbers, and errors that know their exit code.
-//
-// It knows no command, and nothing of a cluster.
 package console
 
 import (
@@ -10,34 +6,33 @@ import (
 	"time"
 )
 
-// DefaultTimeout bounds a call to control; operations that move a primary have their own limit besides.
+// DefaultTimeout limits a call to the control API. Reparents have an additional server-side limit.
 const DefaultTimeout = time.Minute
 
-// GroupCluster is the group of commands in the help that need a control node.
+// GroupCluster is the help group of the commands that need a control node.
 const GroupCluster = "cluster"
 
-// Console is one run of the program.
+// Console holds the I/O streams and global flags of one invocation.
 type Console struct {
-	// Name is how the program was called, for commands to paste.
+	// Name is the name the binary was invoked with. It is used in suggested commands.
 	Name     string
 	In       io.Reader
 	Out, Err io.Writer
 
-	// ControlAddr is HOST:PORT of a control node, Token the secret that it may want. Timeout bounds one answer. JSON asks for one document
-	// instead of words.
+	// ControlAddr is the HOST:PORT of a control node, and Token is its optional API token. Timeout limits each call. JSON selects JSON output instead of text.
 	ControlAddr string
 	Token       string
 	Timeout     time.Duration
 	JSON        bool
 }
 
-// EnvOr is an environment variable, or otherwise if that is unset or empty.
-func EnvOr(name, otherwise string) string {
+// EnvOr returns the value of an environment variable, or fallback if it is unset or empty.
+func EnvOr(name, fallback string) string {
 	if v := os.Getenv(name); v != "" {
 		return v
 	}
-	return otherwise
+	return fallback
 }
 
-// User is who runs the program, as far as the environment says: records of what people decided name it.
-func User() string { return EnvOr("USER", "unknown") }
+// CurrentUser returns the user name from the environment. It is recorded with operator actions.
+func CurrentUser() string { return EnvOr("USER", "unknown") }

@@ -14,7 +14,7 @@ func TestExitCodes(t *testing.T) {
 		err  error
 		want int
 	}{
-		{nil, ExitDone},
+		{nil, ExitOK},
 		{errors.New("x"), ExitFailed},
 		{Usagef("x"), ExitUsage},
 		{context.DeadlineExceeded, ExitTimeout},

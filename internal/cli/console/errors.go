@@ -9,16 +9,16 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Exit codes, as scripts know them.
+// Exit codes. Scripts depend on these values.
 const (
-	ExitDone    = 0
+	ExitOK      = 0
 	ExitFailed  = 1
 	ExitUsage   = 2
-	ExitRefused = 3 // because of the cluster's state
+	ExitRefused = 3 // refused because of the cluster's state
 	ExitTimeout = 4
 )
 
-// CodedError is an error that knows its exit code.
+// CodedError is an error with an exit code.
 type CodedError struct {
 	Code int
 	Err  error
@@ -27,17 +27,17 @@ type CodedError struct {
 func (e *CodedError) Error() string { return e.Err.Error() }
 func (e *CodedError) Unwrap() error { return e.Err }
 
-// Usagef is the error of wrong usage.
+// Usagef returns a usage error.
 func Usagef(format string, args ...any) error {
 	return &CodedError{Code: ExitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// ExitCode maps an error to what the shell sees.
+// ExitCode returns the process exit code for err.
 func ExitCode(err error) int {
 	var coded *CodedError
 	switch {
 	case err == nil:
-		return ExitDone
+		return ExitOK
 	case errors.As(err, &coded):
 		return coded.Code
 	case errors.Is(err, context.DeadlineExceeded):
@@ -59,13 +59,13 @@ func ExitCode(err error) int {
 	}
 }
 
-// Message is what a person reads: the reason first, on one line; what a remote side added follows.
-func Message(err error) string {
+// FormatError formats err for the user. The cause is on the first line, followed by any details from the server.
+func FormatError(err error) string {
 	var remote *connect.Error
 	if errors.As(err, &remote) && err == error(remote) {
 		text := remote.Message()
-		if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) { // else it has answered, and somebody behind it has not
-			text = "control does not answer: " + text + "; does it run? (--control, PELORUS_CONTROL)"
+		if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) { // a wire error means that the node responded
+			text = "cannot reach the control node: " + text + "; check that it is running and that --control or PELORUS_CONTROL is correct"
 		}
 		return "pelorus: " + strings.TrimSpace(text)
 	}

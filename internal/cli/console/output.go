@@ -11,12 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// JSONFlag gives a command --json.
+// JSONFlag adds the --json flag to a command.
 func (c *Console) JSONFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.JSON, "json", false, "print one JSON document")
+	cmd.Flags().BoolVar(&c.JSON, "json", false, "print the result as JSON")
 }
 
-// PrintJSON prints a value as one document.
+// PrintJSON prints v as an indented JSON document.
 func (c *Console) PrintJSON(v any) error {
 	enc := json.NewEncoder(c.Out)
 	enc.SetIndent("", "  ")
@@ -24,26 +24,26 @@ func (c *Console) PrintJSON(v any) error {
 	return enc.Encode(v)
 }
 
-// PrintProto prints a message with the field names of its definition; what is absent (unknown) is left out.
+// PrintProto prints a message as JSON with its proto field names. Unset (unknown) fields are omitted.
 func (c *Console) PrintProto(m proto.Message) error {
-	b, err := JSON(m)
+	b, err := ProtoJSON(m)
 	if err != nil {
 		return err
 	}
-	// protojson varies its spacing on purpose; indenting again makes the output the same each time.
+	// protojson deliberately varies its whitespace. Reindenting makes the output stable.
 	return c.PrintJSON(b)
 }
 
-// JSON is a message as PrintProto prints it, as a part of a larger document.
-func JSON(m proto.Message) (json.RawMessage, error) {
+// ProtoJSON encodes a message like PrintProto, for embedding in a larger document.
+func ProtoJSON(m proto.Message) (json.RawMessage, error) {
 	b, err := protojson.MarshalOptions{UseProtoNames: true, UseEnumNumbers: false}.Marshal(m)
 	if err != nil {
-		return nil, fmt.Errorf("encode the answer: %w", err)
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
 	return b, nil
 }
 
-// Table prints rows in columns. Empty cells are shown as "-" so that columns can be cut by scripts.
+// Table prints rows in aligned columns. Empty cells are printed as "-" so that scripts can split on whitespace.
 func (c *Console) Table(head []string, rows [][]string) error {
 	w := tabwriter.NewWriter(c.Out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, strings.Join(head, "\t"))
@@ -60,26 +60,26 @@ func (c *Console) Table(head []string, rows [][]string) error {
 	return w.Flush()
 }
 
-// NoArgs refuses arguments.
+// NoArgs rejects positional arguments.
 func NoArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return Usagef("%s takes no argument, but got %q; see `%s --help`", cmd.CommandPath(), args[0], cmd.CommandPath())
+		return Usagef("%s takes no arguments, got %q; see `%s --help`", cmd.CommandPath(), args[0], cmd.CommandPath())
 	}
 	return nil
 }
 
-// ExactArgs refuses any other number of arguments than the names given.
+// ExactArgs requires exactly one positional argument per name.
 func ExactArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != len(names) {
-			return Usagef("%s needs %s; see `%s --help`", cmd.CommandPath(), strings.Join(names, " "), cmd.CommandPath())
+			return Usagef("%s requires %s; see `%s --help`", cmd.CommandPath(), strings.Join(names, " "), cmd.CommandPath())
 		}
 		return nil
 	}
 }
 
-// Done ends a command that changed something: the answer as JSON, or one line.
-func (c *Console) Done(res proto.Message, format string, args ...any) error {
+// PrintOutcome prints the outcome of a state-changing command: the response with --json, otherwise a one-line message.
+func (c *Console) PrintOutcome(res proto.Message, format string, args ...any) error {
 	if c.JSON {
 		return c.PrintProto(res)
 	}
@@ -87,10 +87,10 @@ func (c *Console) Done(res proto.Message, format string, args ...any) error {
 	return err
 }
 
-// HelpOnly is what a command that only groups others does.
+// HelpOnly is the RunE of a command that only groups subcommands.
 func HelpOnly(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return Usagef("there is no command %q below `%s`; see `%s --help`", args[0], cmd.CommandPath(), cmd.CommandPath())
+		return Usagef("unknown command %q for `%s`; see `%s --help`", args[0], cmd.CommandPath(), cmd.CommandPath())
 	}
 	return cmd.Help()
 }

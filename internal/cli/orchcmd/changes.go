@@ -19,23 +19,24 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *commands) changesCommand() *cobra.Command {
+func (a *opsCommands) changesCommand() *cobra.Command {
 	var tables []string
 	var cursor, keys string
 	cmd := &cobra.Command{
-		Use: "changes KEYSPACE", Short: "Print each change of a keyspace's rows as it is committed", GroupID: console.GroupCluster, Args: console.ExactArgs("KEYSPACE"),
-		Long: "Print each change of a keyspace's rows as it is committed, as one line of JSON, until it is ended. It goes on through\nfailovers and reshards.\n\n" +
-			"A line with a cursor follows whole transactions: with --cursor it goes on there, and what came behind it comes again.\ndocs/changes.md has the lines and the promises.",
+		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
+		Example: "  pelorus changes commerce --table orders --table customer:id,email",
+		GroupID: console.GroupCluster, Args: console.ExactArgs("KEYSPACE"),
+		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are delivered again.\n\nSee docs/changes.md for the output format and the delivery guarantees.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := connect.NewRequest(&controlv1.WatchChangesRequest{Keyspace: &args[0], KeyRange: &keys})
-			if cmd.Flags().Changed("cursor") { // an empty one is a mistake of a script, not a wish to lose changes
+			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes
 				req.Msg.Cursor = &cursor
 			}
 			for _, t := range tables {
 				name, columns, _ := strings.Cut(t, ":")
 				req.Msg.Tables = append(req.Msg.Tables, &changev1.TableFilter{Name: &name, Columns: strings.FieldsFunc(columns, func(r rune) bool { return r == ',' })})
 			}
-			a.Authorise(req.Header())
+			a.Authorize(req.Header())
 			stream, err := a.Control().Reshards.WatchChanges(cmd.Context(), req)
 			for err == nil && stream.Receive() {
 				err = printChanges(a.Out, stream.Msg())
@@ -46,16 +47,16 @@ func (a *commands) changesCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return cmp.Or(stream.Err(), errors.New("the control node has ended the feed: go on with --cursor"))
+			return cmp.Or(stream.Err(), errors.New("the control node closed the change feed; resume with --cursor"))
 		},
 	}
-	cmd.Flags().StringArrayVar(&tables, "table", nil, "TABLE, or TABLE:COLUMN,COLUMN for some of its columns; once for each (default: all tables)")
-	cmd.Flags().StringVar(&keys, "key-range", "-", "only rows with these keyspace ids, such as 40-80")
-	cmd.Flags().StringVar(&cursor, "cursor", "", "go on behind a cursor that was printed (default: begin now)")
+	cmd.Flags().StringArrayVar(&tables, "table", nil, "stream only this TABLE, or selected columns as TABLE:COLUMN,COLUMN (repeatable; default: all tables)")
+	cmd.Flags().StringVar(&keys, "key-range", "-", "stream only rows in this key range, such as 40-80")
+	cmd.Flags().StringVar(&cursor, "cursor", "", "resume after this previously printed cursor (default: start at the current position)")
 	return cmd
 }
 
-// changeLine is a line of `pelorus changes`.
+// changeLine is one output line of `pelorus changes`.
 type changeLine struct {
 	Shard     string         `json:"shard,omitempty"`
 	Committed time.Time      `json:"committed,omitzero"`
@@ -70,16 +71,16 @@ type changeLine struct {
 func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 	var lines []changeLine
 	for _, t := range res.GetTransactions() {
-		of := changeLine{Shard: res.GetShard(), Committed: t.GetCommitted().AsTime()}
+		base := changeLine{Shard: res.GetShard(), Committed: t.GetCommitted().AsTime()}
 		for _, text := range t.GetStatements() {
-			line := of
+			line := base
 			line.Statement = text
 			lines = append(lines, line)
 		}
 		for _, rows := range t.GetRows() {
 			for _, c := range rows.GetChanges() {
-				line := of
-				line.Table, line.Change, line.Before, line.After = rows.GetTable(), "update", rowOf(rows, c.GetBefore()), rowOf(rows, c.GetAfter())
+				line := base
+				line.Table, line.Change, line.Before, line.After = rows.GetTable(), "update", changeRowJSON(rows, c.GetBefore()), changeRowJSON(rows, c.GetAfter())
 				if c.Before == nil {
 					line.Change = "insert"
 				} else if c.After == nil {
@@ -103,8 +104,8 @@ func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 	return w.Flush()
 }
 
-// rowOf is a row by its columns' names. What is no text in UTF-8 is an object with its character set and its bytes.
-func rowOf(rows *changev1.Rows, row *changev1.Row) map[string]any {
+// changeRowJSON converts a row to a map keyed by column name. A value that is not UTF-8 text becomes an object with its character set and bytes.
+func changeRowJSON(rows *changev1.Rows, row *changev1.Row) map[string]any {
 	if row == nil {
 		return nil
 	}

@@ -10,63 +10,65 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// errLeft ends a search that found something, so that scripts see it.
-var errLeft = errors.New("something is left behind, or not all shards could be asked")
+// errOrphansFound gives `workflow doctor` a nonzero exit code for scripts.
+var errOrphansFound = errors.New("orphaned objects were found, or some shards could not be checked")
 
-func (a *commands) workflowDoctor() *cobra.Command {
+func (a *opsCommands) workflowDoctor() *cobra.Command {
 	var fix bool
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Look everywhere for what workflows have left behind: streams, tables, closed tables", Args: console.NoArgs,
-		Long: "Look in the topology and on the servers of all shards for what workflows have left behind. Each finding says what\nremoves it. The exit code is 1 if there is any, or if a shard could not be asked.",
+		Use: "doctor", Short: "Find orphaned streams, tables and write blocks left by workflows",
+		Example: "  pelorus workflow doctor --fix",
+		Args:    console.NoArgs,
+		Long:    "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if any orphan remains or a shard could not\nbe checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.FindLeftovers, &controlv1.FindLeftoversRequest{Remove: &fix})
 			if err != nil {
 				return err
 			}
-			left := len(res.GetUnknown()) > 0
+			remaining := len(res.GetUnknown()) > 0
 			var rows [][]string
 			for _, l := range res.GetLeftovers() {
-				cure := l.GetCure()
+				action := l.GetCure()
 				switch {
 				case l.GetRemoved():
-					cure = "removed"
+					action = "removed"
 				case l.GetError() != "":
-					cure = "not removed: " + l.GetError()
+					action = "not removed: " + l.GetError()
 				}
-				left = left || !l.GetRemoved()
-				rows = append(rows, []string{l.GetWhere(), l.GetKind(), l.GetWhat(), cure})
+				remaining = remaining || !l.GetRemoved()
+				rows = append(rows, []string{l.GetWhere(), l.GetKind(), l.GetWhat(), action})
 			}
 			switch {
 			case a.JSON:
 				err = a.PrintProto(res)
-			case len(rows) == 0 && !left:
-				fmt.Fprintln(a.Out, "nothing is left behind")
+			case len(rows) == 0 && !remaining:
+				fmt.Fprintln(a.Out, "no orphans found")
 			case len(rows) > 0:
-				err = a.Table([]string{"WHERE", "KIND", "WHAT", "CURE"}, rows)
+				err = a.Table([]string{"LOCATION", "KIND", "OBJECT", "ACTION"}, rows)
 			}
 			if !a.JSON {
 				for _, u := range res.GetUnknown() {
-					fmt.Fprintln(a.Out, "could not be asked: "+u)
+					fmt.Fprintln(a.Out, "could not be checked: "+u)
 				}
 			}
-			if err == nil && left {
-				err = errLeft
+			if err == nil && remaining {
+				err = errOrphansFound
 			}
 			return err
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&fix, "fix", false, "remove what can be removed without losing a row")
+	cmd.Flags().BoolVar(&fix, "fix", false, "remove the orphans that can be removed without data loss")
 	return cmd
 }
 
-func (a *commands) streamCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "stream", Short: "Streams of rows between shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+func (a *opsCommands) streamCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.streamList(), a.streamShow())
 	return cmd
 }
 
-func (a *commands) streamList() *cobra.Command {
+func (a *opsCommands) streamList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the streams of all workflows", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -92,12 +94,12 @@ func streamState(s *controlv1.WorkflowStream) string {
 	if s.GetStopped() {
 		return "stopped"
 	}
-	return streamWords(s.GetSource())
+	return formatStream(s.GetSource())
 }
 
-func (a *commands) streamShow() *cobra.Command {
+func (a *opsCommands) streamShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show the streams of a workflow, and how far each target has come", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams, &controlv1.ListStreamsRequest{Workflow: &args[0]})
 			if err != nil {

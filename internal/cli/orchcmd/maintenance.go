@@ -13,21 +13,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-func (a *commands) maintenanceCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "maintenance", Short: "Times in which the orchestrator leaves a part of the cluster alone", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+func (a *opsCommands) maintenanceCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.maintenanceStart(), a.maintenanceEnd(), a.maintenanceList())
 	return cmd
 }
 
-func (a *commands) maintenanceStart() *cobra.Command {
-	var where place
+func (a *opsCommands) maintenanceStart() *cobra.Command {
+	var where scopeFlags
 	var until, reason, owner string
-	var lasts time.Duration
+	var duration time.Duration
 	var freeze bool
 	cmd := &cobra.Command{
-		Use: "start [KEYSPACE[/SHARD]]", Short: "Leave the cluster, a keyspace or a shard alone from now on, until a time", Args: atMostOne("KEYSPACE[/SHARD]"),
-		Long: "Leave the cluster, a keyspace or a shard alone from now on, until a time: at most 30 days.\n\n" +
-			"A primary that is lost is replaced all the same, unless it is a freeze. What people ask for is done in any case.",
+		Use: "start [KEYSPACE[/SHARD]]", Short: "Start a maintenance window for the cluster, a keyspace or a shard",
+		Example: "  pelorus maintenance start commerce/-80 --for 2h --reason 'replacing disks'",
+		Args:    atMostOne("KEYSPACE[/SHARD]"),
+		Long:    "Start a maintenance window for the cluster, a keyspace or a shard.\n\nThe orchestrator makes no automatic repairs during the window, but it still fails\nover a dead primary unless --freeze is given. Operator commands are not affected.\n\nThe window starts immediately. Set its end with --for or --until, at most 30 days\nahead.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
@@ -35,14 +36,14 @@ func (a *commands) maintenanceStart() *cobra.Command {
 			}
 			req := &controlv1.StartMaintenanceRequest{Scope: scope, Freeze: &freeze, Owner: &owner, Reason: &reason}
 			switch {
-			case (until == "") == (lasts == 0):
-				return console.Usagef("say either --for how long or --until when it lasts")
-			case lasts != 0:
-				req.Lasts = durationpb.New(lasts)
+			case (until == "") == (duration == 0):
+				return console.Usagef("exactly one of --for and --until is required")
+			case duration != 0:
+				req.Lasts = durationpb.New(duration)
 			default:
 				at, err := time.Parse(time.RFC3339, until)
 				if err != nil {
-					return console.Usagef("--until %q is not a time such as 2026-11-21T15:04:05Z", until)
+					return console.Usagef("invalid --until %q: expected a time such as 2026-11-21T15:04:05Z", until)
 				}
 				req.Until = timestamppb.New(at)
 			}
@@ -51,45 +52,47 @@ func (a *commands) maintenanceStart() *cobra.Command {
 				return err
 			}
 			w := res.GetWindow()
-			return a.Done(res, "%s of %s until %s; it ends before that with `pelorus maintenance end %s`", windowWord(w), placeWord(w.GetScope()), console.TimeCell(w.GetUntil()), w.GetId())
+			return a.PrintOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`", windowKind(w), formatScope(w.GetScope()), console.FormatTime(w.GetUntil()), w.GetId())
 		},
 	}
 	a.JSONFlag(cmd)
-	where.flags(cmd)
-	cmd.Flags().DurationVar(&lasts, "for", 0, "how long it lasts, such as 2h")
-	cmd.Flags().StringVar(&until, "until", "", "when it ends, such as 2026-11-21T15:04:05Z")
-	cmd.Flags().BoolVar(&freeze, "freeze", false, "do nothing at all: a primary that is lost stays so")
-	cmd.Flags().StringVar(&owner, "owner", console.User(), "whom to ask about it")
-	cmd.Flags().StringVar(&reason, "reason", "", "why (needed)")
+	where.register(cmd)
+	cmd.Flags().DurationVar(&duration, "for", 0, "duration of the window, such as 2h")
+	cmd.Flags().StringVar(&until, "until", "", "end time of the window, such as 2026-11-21T15:04:05Z")
+	cmd.Flags().BoolVar(&freeze, "freeze", false, "also suspend automatic failover (a shard whose primary dies stays unavailable for writes)")
+	cmd.Flags().StringVar(&owner, "owner", console.CurrentUser(), "operator to contact about the window")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason for the window (required)")
 	return cmd
 }
 
-func windowWord(w *orchv1.Window) string {
+func windowKind(w *orchv1.Window) string {
 	if w.GetFreeze() {
 		return "freeze"
 	}
 	return "maintenance"
 }
 
-func (a *commands) maintenanceEnd() *cobra.Command {
+func (a *opsCommands) maintenanceEnd() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "end ID", Short: "End a maintenance or a freeze before its time", Args: console.ExactArgs("ID"),
+		Use: "end ID", Short: "End a maintenance window or freeze early",
+		Example: "  pelorus maintenance end m3f9a1c",
+		Args:    console.ExactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(console.User())}
+			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(console.CurrentUser())}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.EndMaintenance, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "%s of %s has ended", windowWord(res.GetWindow()), placeWord(res.GetWindow().GetScope()))
+			return a.PrintOutcome(res, "%s of %s has ended", windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
 		},
 	}
 	a.JSONFlag(cmd)
 	return cmd
 }
 
-func (a *commands) maintenanceList() *cobra.Command {
+func (a *opsCommands) maintenanceList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List what the orchestrator leaves alone now", Args: console.NoArgs,
+		Use: "list", Short: "List active maintenance windows and freezes", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
 			if err != nil {
@@ -100,9 +103,9 @@ func (a *commands) maintenanceList() *cobra.Command {
 			}
 			var rows [][]string
 			for _, w := range res.GetWindows() {
-				rows = append(rows, []string{w.GetId(), placeWord(w.GetScope()), windowWord(w), console.TimeCell(w.GetFrom()), console.TimeCell(w.GetUntil()), w.GetOwner(), w.GetReason()})
+				rows = append(rows, []string{w.GetId(), formatScope(w.GetScope()), windowKind(w), console.FormatTime(w.GetFrom()), console.FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()})
 			}
-			return a.Table([]string{"ID", "PLACE", "WHAT", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
+			return a.Table([]string{"ID", "SCOPE", "TYPE", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
 		},
 	}
 	a.JSONFlag(cmd)

@@ -1,7 +1,3 @@
-// Package orchcmd is the part of the command line that is about what the orchestrator does: workflows, recoveries, what is found wrong, and what
-// people forbid.
-//
-// It asks control and prints. It decides nothing.
 package orchcmd
 
 import (
@@ -10,12 +6,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// commands are made for one run of the program.
-type commands struct{ *console.Console }
+// opsCommands builds the commands for workflows, data movement and the orchestrator.
+type opsCommands struct{ *console.Console }
 
-// Commands are the commands of the package.
-func Commands(c *console.Console) []*cobra.Command {
-	a := &commands{c}
+// OpsCommands returns the top-level commands for workflows, data movement and the orchestrator.
+func OpsCommands(c *console.Console) []*cobra.Command {
+	a := &opsCommands{c}
 	return []*cobra.Command{
 		a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(), a.topCommand(), a.verifyCommand(),
 		a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(), a.backfillCommand(), a.changesCommand(),

@@ -11,20 +11,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// run runs one of the package's commands against a control node, and returns its exit code and output.
-func run(ctx context.Context, t *testing.T, control string, args ...string) (code int, out, errOut string) {
+// runOps runs one of the OpsCommands against a control node and returns its exit code and output.
+func runOps(ctx context.Context, t *testing.T, control string, args ...string) (code int, out, errOut string) {
 	t.Helper()
 	var o, e bytes.Buffer
 	c := &console.Console{Out: &o, Err: &e, ControlAddr: control, Timeout: time.Minute}
 	root := &cobra.Command{Use: "pelorus", SilenceUsage: true, SilenceErrors: true}
 	root.AddGroup(&cobra.Group{ID: console.GroupCluster})
 	root.PersistentFlags().DurationVar(&c.Timeout, "timeout", c.Timeout, "")
-	root.AddCommand(Commands(c)...)
+	root.AddCommand(OpsCommands(c)...)
 	root.SetArgs(args)
 	root.SetOut(&o)
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		e.WriteString(console.Message(err) + "\n")
+		e.WriteString(console.FormatError(err) + "\n")
 	}
 	return console.ExitCode(err), o.String(), e.String()
 }

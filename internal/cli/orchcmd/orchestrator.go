@@ -14,28 +14,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// place is a part of the cluster as commands name it: by an argument, or by flags.
-type place struct{ keyspace, shard string }
+// scopeFlags selects a keyspace or shard, as an alternative to a positional argument.
+type scopeFlags struct{ keyspace, shard string }
 
-func (p *place) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&p.keyspace, "keyspace", "", "only of this keyspace")
-	cmd.Flags().StringVar(&p.shard, "shard", "", "only of this shard of the keyspace")
+func (p *scopeFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&p.keyspace, "keyspace", "", "limit the command to this keyspace")
+	cmd.Flags().StringVar(&p.shard, "shard", "", "limit the command to this shard (requires --keyspace)")
 }
 
-// scope is the place by the argument KEYSPACE[/SHARD], if there is one, or else by the flags.
-func (p *place) scope(args []string) (*orchv1.Scope, error) {
+// scope returns the scope given by the KEYSPACE[/SHARD] argument or, without one, by the flags.
+func (p *scopeFlags) scope(args []string) (*orchv1.Scope, error) {
 	keyspace, shard := p.keyspace, p.shard
 	if len(args) > 0 {
 		if keyspace != "" || shard != "" {
-			return nil, console.Usagef("name the place once: %s, or by --keyspace and --shard", args[0])
+			return nil, console.Usagef("argument %s cannot be combined with --keyspace or --shard", args[0])
 		}
 		keyspace, shard, _ = strings.Cut(args[0], "/")
 		if keyspace == "" || strings.HasSuffix(args[0], "/") {
-			return nil, console.Usagef("%q is not KEYSPACE or KEYSPACE/SHARD", args[0])
+			return nil, console.Usagef("invalid scope %q: expected KEYSPACE or KEYSPACE/SHARD", args[0])
 		}
 	}
 	if keyspace == "" && shard != "" {
-		return nil, console.Usagef("--shard needs --keyspace")
+		return nil, console.Usagef("--shard requires --keyspace")
 	}
 	s := new(orchv1.Scope)
 	if keyspace != "" {
@@ -47,8 +47,8 @@ func (p *place) scope(args []string) (*orchv1.Scope, error) {
 	return s, nil
 }
 
-// placeWord is a scope for people.
-func placeWord(s *orchv1.Scope) string {
+// formatScope formats a scope for display.
+func formatScope(s *orchv1.Scope) string {
 	switch {
 	case s.GetKeyspace() == "":
 		return "cluster"
@@ -58,39 +58,39 @@ func placeWord(s *orchv1.Scope) string {
 	return s.GetKeyspace() + "/" + s.GetShard()
 }
 
-// atMostOne refuses more than one argument.
+// atMostOne rejects more than one positional argument.
 func atMostOne(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
-			return console.Usagef("%s takes at most %s; see `%s --help`", cmd.CommandPath(), name, cmd.CommandPath())
+			return console.Usagef("%s takes at most one argument, %s; see `%s --help`", cmd.CommandPath(), name, cmd.CommandPath())
 		}
 		return nil
 	}
 }
 
-func (a *commands) orchestratorCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "orchestrator", Short: "What is found wrong with shards, and whether it is acted upon", GroupID: console.GroupCluster, RunE: console.HelpOnly}
-	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyse())
+func (a *opsCommands) orchestratorCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyze())
 	return cmd
 }
 
-func (a *commands) orchestratorMode() *cobra.Command {
-	var where place
+func (a *opsCommands) orchestratorMode() *cobra.Command {
+	var where scopeFlags
 	cmd := &cobra.Command{
-		Use: "mode [observe|act|inherit] [KEYSPACE[/SHARD]]", Short: "Show or set whether findings are acted upon",
-		Long: "Show or set whether findings are acted upon, in the whole cluster or a part of it; the narrowest setting counts.\n\n" +
-			"observe: everything is analysed and written down, and nothing is done. act: as usual. inherit: as in the wider part.\n" +
-			"What people ask for (pelorus reparent, ...) is done in any mode.",
+		Use: "mode [observe|act|inherit] [KEYSPACE[/SHARD]]", Short: "Show or set whether the orchestrator recovers automatically",
+		Example: "  pelorus orchestrator mode\n" +
+			"  pelorus orchestrator mode observe commerce/-80",
+		Long: "Show or set whether the orchestrator recovers automatically.\n\nModes:\n  act      Detect problems and run recoveries. This is the default.\n  observe  Detect and record problems, but run no recovery, not even a failover.\n  inherit  Remove the setting and use the mode of the keyspace or cluster.\n\nA mode applies to the cluster, a keyspace or a shard, and the most specific setting\nwins. Without arguments, the command lists all settings. Operator commands such as\n`pelorus reparent` work in every mode.",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 2 {
-				return console.Usagef("%s takes a mode and a place; see `%s --help`", cmd.CommandPath(), cmd.CommandPath())
+				return console.Usagef("%s takes at most a mode and a scope; see `%s --help`", cmd.CommandPath(), cmd.CommandPath())
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				if where != (place{}) {
-					return console.Usagef("without a mode all settings are shown: leave --keyspace and --shard out")
+				if where != (scopeFlags{}) {
+					return console.Usagef("--keyspace and --shard require a mode; omit them to list all settings")
 				}
 				return a.showModes(cmd)
 			}
@@ -98,7 +98,7 @@ func (a *commands) orchestratorMode() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.SetModeRequest{Scope: scope, By: proto.String(console.User())}
+			req := &controlv1.SetModeRequest{Scope: scope, By: proto.String(console.CurrentUser())}
 			switch args[0] {
 			case "observe":
 				req.Observe = proto.Bool(true)
@@ -106,21 +106,21 @@ func (a *commands) orchestratorMode() *cobra.Command {
 				req.Observe = proto.Bool(false)
 			case "inherit":
 			default:
-				return console.Usagef("mode %q is none of observe, act, inherit", args[0])
+				return console.Usagef("invalid mode %q: must be observe, act or inherit", args[0])
 			}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.SetMode, req)
 			if err != nil {
 				return err
 			}
-			return a.Done(res, "%s: %s", placeWord(scope), args[0])
+			return a.PrintOutcome(res, "%s: %s", formatScope(scope), args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	where.flags(cmd)
+	where.register(cmd)
 	return cmd
 }
 
-func (a *commands) showModes(cmd *cobra.Command) error {
+func (a *opsCommands) showModes(cmd *cobra.Command) error {
 	res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
 	if err != nil {
 		return err
@@ -130,17 +130,17 @@ func (a *commands) showModes(cmd *cobra.Command) error {
 	}
 	rows := [][]string{{"cluster", "act", "", ""}}
 	for _, m := range res.GetModes() {
-		row := []string{placeWord(m.GetScope()), modeWord(m), m.GetBy(), console.TimeCell(m.GetAt())}
+		row := []string{formatScope(m.GetScope()), formatMode(m), m.GetBy(), console.FormatTime(m.GetAt())}
 		if row[0] == "cluster" {
 			rows[0] = row
 			continue
 		}
 		rows = append(rows, row)
 	}
-	return a.Table([]string{"PLACE", "MODE", "BY", "SINCE"}, rows)
+	return a.Table([]string{"SCOPE", "MODE", "BY", "SINCE"}, rows)
 }
 
-func modeWord(m *orchv1.Mode) string {
+func formatMode(m *orchv1.Mode) string {
 	switch {
 	case m.Observe == nil:
 		return "unknown"
@@ -150,13 +150,12 @@ func modeWord(m *orchv1.Mode) string {
 	return "act"
 }
 
-func (a *commands) orchestratorAnalyse() *cobra.Command {
-	var where place
+func (a *opsCommands) orchestratorAnalyze() *cobra.Command {
+	var where scopeFlags
 	var all bool
 	cmd := &cobra.Command{
-		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"}, Short: "Say what is wrong with shards at this moment, by which facts, and what is done about it",
-		Long: "Say what is wrong with shards at this moment, by which facts, and what is done about it.\n\n" +
-			"What nobody can tell, because facts are missing, comes last and in short: by what is missing. With --all it is told like the rest.",
+		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"}, Short: "Show current findings with their evidence and recovery actions",
+		Long: "Show each shard's current findings, the facts behind them, and whether a recovery\nwill start.\n\nA finding is unclear if facts needed to confirm it are missing. The orchestrator\ndoes not act on unclear findings. They are summarized last, grouped by the missing\nfacts; use --all to show them in full.",
 		Args: atMostOne("KEYSPACE[/SHARD]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
@@ -175,27 +174,27 @@ func (a *commands) orchestratorAnalyse() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	where.flags(cmd)
-	cmd.Flags().BoolVar(&all, "all", false, "also each thing of which nobody can tell, with the facts that are missing")
+	where.register(cmd)
+	cmd.Flags().BoolVar(&all, "all", false, "show unclear findings in full, including their missing facts")
 	return cmd
 }
 
-func (a *commands) printFindings(res *controlv1.ListFindingsResponse, all bool) error {
+func (a *opsCommands) printFindings(res *controlv1.ListFindingsResponse, all bool) error {
 	for i, s := range res.GetShards() {
 		if i > 0 {
 			fmt.Fprintln(a.Out)
 		}
-		fmt.Fprintf(a.Out, "%s/%s: %s\n", s.GetKeyspace(), s.GetShard(), summary(s))
+		fmt.Fprintf(a.Out, "%s/%s: %s\n", s.GetKeyspace(), s.GetShard(), summarizeFindings(s))
 		if s.GetElsewhere() != "" {
-			fmt.Fprintf(a.Out, "  this node only looks: %s\n", s.GetElsewhere())
+			fmt.Fprintf(a.Out, "  this node only observes: %s\n", s.GetElsewhere())
 		}
 		if s.GetRunning() != "" {
-			fmt.Fprintf(a.Out, "  under way: %s\n", s.GetRunning())
+			fmt.Fprintf(a.Out, "  in progress: %s\n", s.GetRunning())
 		}
 		unclear := map[string][]string{}
 		for _, f := range s.GetFindings() {
 			if f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR && !all {
-				key := missing(f)
+				key := describeMissingFacts(f)
 				unclear[key] = append(unclear[key], f.GetCode())
 				continue
 			}
@@ -204,15 +203,15 @@ func (a *commands) printFindings(res *controlv1.ListFindingsResponse, all bool) 
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(unclear)) {
-			fmt.Fprintf(a.Out, "\n  nobody can tell, and nothing is done: %s\n    %s\n", key, strings.Join(slices.Compact(unclear[key]), ", "))
+			fmt.Fprintf(a.Out, "\n  unclear, no action taken: %s\n    %s\n", key, strings.Join(slices.Compact(unclear[key]), ", "))
 		}
 	}
-	_, err := fmt.Fprintf(a.Out, "\n%s, as %s sees them\n", console.Counted(len(res.GetShards()), "shard"), res.GetNode())
+	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", console.Pluralize(len(res.GetShards()), "shard"), res.GetNode())
 	return err
 }
 
-// missing says of whom facts are missing that a finding depends on, and why.
-func missing(f *controlv1.ShardFinding) string {
+// describeMissingFacts lists the subjects for which a finding lacks facts, with the reason for each.
+func describeMissingFacts(f *controlv1.ShardFinding) string {
 	why := map[string]string{}
 	for _, u := range f.GetFacts() {
 		if _, ok := why[u.GetSubject()]; !u.GetKnown() && !ok {
@@ -221,7 +220,7 @@ func missing(f *controlv1.ShardFinding) string {
 	}
 	var out []string
 	for _, subject := range slices.Sorted(maps.Keys(why)) {
-		out = append(out, "facts of "+subject+" are missing ("+why[subject]+")")
+		out = append(out, "facts about "+subject+" are missing ("+why[subject]+")")
 	}
 	if len(out) == 0 {
 		return f.GetWhy()
@@ -229,10 +228,10 @@ func missing(f *controlv1.ShardFinding) string {
 	return strings.Join(out, ", ")
 }
 
-// summary says in a line how a shard is.
-func summary(s *controlv1.ShardFindings) string {
+// summarizeFindings returns a one-line summary of a shard's findings.
+func summarizeFindings(s *controlv1.ShardFindings) string {
 	if s.GetLookedAt() == nil {
-		return "not looked at yet"
+		return "not analyzed yet"
 	}
 	certain, unclear := 0, 0
 	for _, f := range s.GetFindings() {
@@ -244,29 +243,29 @@ func summary(s *controlv1.ShardFindings) string {
 	}
 	switch {
 	case certain == 0 && unclear == 0:
-		return "nothing is wrong"
+		return "no problems found"
 	case unclear == 0:
-		return console.Counted(certain, "finding")
+		return console.Pluralize(certain, "finding")
 	}
-	return fmt.Sprintf("%s, and %d of which nobody can tell", console.Counted(certain, "finding"), unclear)
+	return fmt.Sprintf("%s, plus %d unclear", console.Pluralize(certain, "finding"), unclear)
 }
 
-// printFinding prints a finding with the facts that it was made of; those that are missing come first.
-func (a *commands) printFinding(f *controlv1.ShardFinding) error {
+// printFinding prints a finding and the facts it is based on, missing facts first.
+func (a *opsCommands) printFinding(f *controlv1.ShardFinding) error {
 	about := f.GetTablet()
 	if about == "" {
 		about = "the shard"
 	}
 	fmt.Fprintf(a.Out, "\n  %s, %s: %s\n", f.GetCode(), about, f.GetSays())
-	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(console.EnumWord(f.GetVerdict().String(), "VERDICT_"), "_", " "), f.GetWhy())
+	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(console.FormatEnum(f.GetVerdict().String(), "VERDICT_"), "_", " "), f.GetWhy())
 	switch {
 	case f.GetCure() == "":
 	case f.GetBegins():
-		fmt.Fprintf(a.Out, "    %s begins\n", f.GetCure())
+		fmt.Fprintf(a.Out, "    %s is starting\n", f.GetCure())
 	case f.GetRuling() != "" && f.GetRuling() != f.GetWhy():
-		fmt.Fprintf(a.Out, "    %s does not begin: %s\n", f.GetCure(), f.GetRuling())
+		fmt.Fprintf(a.Out, "    %s not started: %s\n", f.GetCure(), f.GetRuling())
 	default:
-		fmt.Fprintf(a.Out, "    %s does not begin\n", f.GetCure())
+		fmt.Fprintf(a.Out, "    %s not started\n", f.GetCure())
 	}
 	for _, known := range []bool{false, true} {
 		for _, u := range f.GetFacts() {

@@ -26,21 +26,21 @@ import (
 
 var noon = time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC)
 
-// fakeOrchestrator notes what it is asked and gives the same answers each time.
+// fakeOrchestrator records the last request and returns fixed responses.
 type fakeOrchestrator struct {
 	controlv1connect.UnimplementedOrchestratorServiceHandler
-	mu    sync.Mutex // top asks for several things at once
-	asked proto.Message
+	mu          sync.Mutex // top sends concurrent requests
+	lastRequest proto.Message
 }
 
-func answer[Res any](f *fakeOrchestrator, asked proto.Message, res *Res) (*connect.Response[Res], error) {
+func respond[Res any](f *fakeOrchestrator, req proto.Message, res *Res) (*connect.Response[Res], error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked = asked
+	f.lastRequest = req
 	return connect.NewResponse(res), nil
 }
 
-func recoveries() []*controlv1.Recovery {
+func sampleRecoveries() []*controlv1.Recovery {
 	return []*controlv1.Recovery{
 		{Id: proto.String("shop.rejoin-2"), Cure: proto.String("rejoin"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
 			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(time.Hour)), Times: proto.Uint32(3), Reason: proto.String("keyspace shop is in observe mode (set by ann)")},
@@ -51,17 +51,17 @@ func recoveries() []*controlv1.Recovery {
 }
 
 func (f *fakeOrchestrator) ListRecoveries(_ context.Context, r *connect.Request[controlv1.ListRecoveriesRequest]) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
-	return answer(f, r.Msg, &controlv1.ListRecoveriesResponse{Recoveries: recoveries()})
+	return respond(f, r.Msg, &controlv1.ListRecoveriesResponse{Recoveries: sampleRecoveries()})
 }
 
 func (f *fakeOrchestrator) GetRecovery(_ context.Context, r *connect.Request[controlv1.GetRecoveryRequest]) (*connect.Response[controlv1.GetRecoveryResponse], error) {
-	w := record(workflowv1.State_STATE_FAILED, workflowv1.StepState_STEP_STATE_DONE)
-	return answer(f, r.Msg, &controlv1.GetRecoveryResponse{Recovery: recoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"}})
+	w := sampleWorkflow(workflowv1.State_STATE_FAILED, workflowv1.StepState_STEP_STATE_DONE)
+	return respond(f, r.Msg, &controlv1.GetRecoveryResponse{Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"}})
 }
 
 func (f *fakeOrchestrator) AllowRecovery(_ context.Context, r *connect.Request[controlv1.AllowRecoveryRequest]) (*connect.Response[controlv1.AllowRecoveryResponse], error) {
 	c := &orchv1.Clearance{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
-	return answer(f, r.Msg, &controlv1.AllowRecoveryResponse{Clearance: c, Recoveries: recoveries()[1:]})
+	return respond(f, r.Msg, &controlv1.AllowRecoveryResponse{Clearance: c, Recoveries: sampleRecoveries()[1:]})
 }
 
 func (f *fakeOrchestrator) ListFindings(_ context.Context, r *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
@@ -81,36 +81,36 @@ func (f *fakeOrchestrator) ListFindings(_ context.Context, r *connect.Request[co
 			}},
 		},
 	}
-	calm := &controlv1.ShardFindings{Keyspace: proto.String("shop"), Shard: proto.String("80-"), LookedAt: timestamppb.New(noon)}
-	return answer(f, r.Msg, &controlv1.ListFindingsResponse{Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, calm}})
+	healthy := &controlv1.ShardFindings{Keyspace: proto.String("shop"), Shard: proto.String("80-"), LookedAt: timestamppb.New(noon)}
+	return respond(f, r.Msg, &controlv1.ListFindingsResponse{Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, healthy}})
 }
 
-func policyFor() (modes []*orchv1.Mode, windows []*orchv1.Window) {
+func samplePolicy() (modes []*orchv1.Mode, windows []*orchv1.Window) {
 	shop := &orchv1.Scope{Keyspace: proto.String("shop")}
 	return []*orchv1.Mode{{Scope: shop, Observe: proto.Bool(true), By: proto.String("ann"), At: timestamppb.New(noon)}},
 		[]*orchv1.Window{{Id: proto.String("m1"), Scope: shop, Freeze: proto.Bool(true), Owner: proto.String("ann"), Reason: proto.String("new disks"), From: timestamppb.New(noon), Until: timestamppb.New(noon.Add(time.Hour))}}
 }
 
 func (f *fakeOrchestrator) GetPolicy(_ context.Context, r *connect.Request[controlv1.GetPolicyRequest]) (*connect.Response[controlv1.GetPolicyResponse], error) {
-	modes, windows := policyFor()
-	return answer(f, r.Msg, &controlv1.GetPolicyResponse{Modes: modes, Windows: windows})
+	modes, windows := samplePolicy()
+	return respond(f, r.Msg, &controlv1.GetPolicyResponse{Modes: modes, Windows: windows})
 }
 
 func (f *fakeOrchestrator) SetMode(_ context.Context, r *connect.Request[controlv1.SetModeRequest]) (*connect.Response[controlv1.SetModeResponse], error) {
-	return answer(f, r.Msg, &controlv1.SetModeResponse{})
+	return respond(f, r.Msg, &controlv1.SetModeResponse{})
 }
 
 func (f *fakeOrchestrator) StartMaintenance(_ context.Context, r *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
-	_, windows := policyFor()
-	return answer(f, r.Msg, &controlv1.StartMaintenanceResponse{Window: windows[0]})
+	_, windows := samplePolicy()
+	return respond(f, r.Msg, &controlv1.StartMaintenanceResponse{Window: windows[0]})
 }
 
 func (f *fakeOrchestrator) EndMaintenance(_ context.Context, r *connect.Request[controlv1.EndMaintenanceRequest]) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
-	_, windows := policyFor()
-	return answer(f, r.Msg, &controlv1.EndMaintenanceResponse{Window: windows[0]})
+	_, windows := samplePolicy()
+	return respond(f, r.Msg, &controlv1.EndMaintenanceResponse{Window: windows[0]})
 }
 
-// serve serves a fake control node until the test ends, and returns its address.
+// serve runs a fake control node until the test ends and returns its address.
 func serve(t *testing.T, f *fakeOrchestrator) string {
 	t.Helper()
 	mux := http.NewServeMux()
@@ -120,23 +120,23 @@ func serve(t *testing.T, f *fakeOrchestrator) string {
 	return strings.TrimPrefix(srv.URL, "http://")
 }
 
-func TestWhatIsPrinted(t *testing.T) {
+func TestOrchestratorOutput(t *testing.T) {
 	addr := serve(t, new(fakeOrchestrator))
 	tests := []struct{ args, want string }{
 		{"recovery list", `
-RECOVERY                   SHARD     CAUSE                CURE                TABLET     STATE            BEGAN                 TOOK  REASON
-shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined         2026-11-21T12:00:00Z  -     keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
-shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, allowed  2026-11-21T12:00:00Z  1.5s  no replica answers
+RECOVERY                   SHARD     CAUSE                ACTION                TABLET     STATE                 STARTED                 TOOK  REASON
+shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined              2026-11-21T12:00:00Z  -     keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
+shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  no replica answers
 `},
 		{"recovery show shop.emergency-reparent-1", `
 recovery    shop.emergency-reparent-1
 title       replace the primary of shop/-80
 shard       shop/-80, term 7
 cause       primary_server_dead
-cure        emergency_reparent
-state       failed; the next one is allowed
+action      emergency_reparent
+state       failed; acknowledged
 reason      no replica answers
-began       2026-11-21T12:00:00Z by orchestrator on c1
+started     2026-11-21T12:00:00Z by orchestrator on c1
 took        1.5s
 node        c1
 
@@ -144,54 +144,54 @@ dead_primary of shop/-80: replaced
 FACT                       VALUE    SOURCE     AT
 receiver                   stopped  zone1-102  15:00:00.000
 zone1-103: never reported  unknown  -          -
-not waiting: both replicas agree
+rejected alternative: waiting: both replicas agree
 
 STEP         STATE  ATTEMPTS  TOOK  CHANGES               ERROR
 copy         done   1         1.5s  tables on the targets  -
   zone1-101  -      -         1s    create t              -
 `},
-		{"recovery allow shop/-80", "\nrecoveries of shop/-80 are allowed again; looked at: 1 failure\n"},
+		{"recovery allow shop/-80", "\nrecoveries of shop/-80 are allowed again; acknowledged 1 failure\n"},
 		{"orchestrator mode", `
-PLACE    MODE     BY   SINCE
+SCOPE    MODE     BY   SINCE
 cluster  act      -    -
 shop     observe  ann  2026-11-21T12:00:00Z
 `},
 		{"orchestrator mode observe shop/-80", "\nshop/-80: observe\n"},
 		{"orchestrator analyse shop", `
-shop/-80: 2 findings, and 1 of which nobody can tell
-  this node only looks: c2 acts on it
-  under way: shop.set-type-1
+shop/-80: 2 findings, plus 1 unclear
+  this node only observes: c2 acts on it
+  in progress: shop.set-type-1
 
   primary_server_dead, the shard: the primary's server is dead, its agent says so
     held back: something comes first
-    emergency_reparent does not begin
+    emergency_reparent not started
       zone1-102 replication.silent_for: unknown: never reported (zone1-102)
       zone1-101 server.running: false (zone1-101 at 12:00:00.000)
 
   type_mismatch, zone1-103: its type is another
     repair: all is known
-    set_type does not begin: shard shop/-80 is frozen
+    set_type not started: shard shop/-80 is frozen
 
-  nobody can tell, and nothing is done: facts of zone1-103 are missing (unreachable: connection refused)
+  unclear, no action taken: facts about zone1-103 are missing (unreachable: connection refused)
     stale_primary
 
-shop/80-: nothing is wrong
+shop/80-: no problems found
 
-2 shards, as c1 sees them
+2 shards, as seen by c1
 `},
 		{"maintenance list", `
-ID  PLACE  WHAT    FROM                  UNTIL                 OWNER  REASON
+ID  SCOPE  TYPE    FROM                  UNTIL                 OWNER  REASON
 m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 `},
-		{"maintenance start shop --freeze --for 1h --reason disks", "\nfreeze of shop until 2026-11-21T13:00:00Z; it ends before that with `pelorus maintenance end m1`\n"},
+		{"maintenance start shop --freeze --for 1h --reason disks", "\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus maintenance end m1`\n"},
 		{"maintenance end m1", "\nfreeze of shop has ended\n"},
 	}
 	for _, tt := range tests {
-		code, out, errOut := run(t.Context(), t, addr, strings.Fields(tt.args)...)
+		code, out, errOut := runOps(t.Context(), t, addr, strings.Fields(tt.args)...)
 		if d := cmp.Diff(squeeze(tt.want), squeeze("\n"+out)); code != 0 || d != "" {
 			t.Errorf("%s: exit code %d, %s\n%s", tt.args, code, errOut, d)
 		}
-		code, out, _ = run(t.Context(), t, addr, append(strings.Fields(tt.args), "--json")...)
+		code, out, _ = runOps(t.Context(), t, addr, append(strings.Fields(tt.args), "--json")...)
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil {
 			t.Errorf("%s --json: exit code %d, %v in %s", tt.args, code, err, out)
@@ -199,7 +199,7 @@ m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 	}
 }
 
-// squeeze makes runs of spaces inside of lines one: how wide columns are is no promise.
+// squeeze collapses runs of spaces within lines, because column widths are not part of the contract.
 func squeeze(s string) string {
 	lines := strings.Split(s, "\n")
 	for i, l := range lines {
@@ -209,7 +209,7 @@ func squeeze(s string) string {
 	return strings.Join(lines, "\n")
 }
 
-func TestWhatIsAsked(t *testing.T) {
+func TestOrchestratorRequests(t *testing.T) {
 	t.Setenv("USER", "ann")
 	shop, shard := proto.String("shop"), proto.String("-80")
 	tests := []struct {
@@ -234,24 +234,24 @@ func TestWhatIsAsked(t *testing.T) {
 	}
 	for _, tt := range tests {
 		f := new(fakeOrchestrator)
-		if code, _, errOut := run(t.Context(), t, serve(t, f), strings.Fields(tt.args)...); code != 0 {
+		if code, _, errOut := runOps(t.Context(), t, serve(t, f), strings.Fields(tt.args)...); code != 0 {
 			t.Errorf("%s: exit code %d, %s", tt.args, code, errOut)
 		}
-		if !proto.Equal(f.asked, tt.want) {
-			t.Errorf("%s asks %s, want %s", tt.args, protojson.Format(f.asked), protojson.Format(tt.want))
+		if !proto.Equal(f.lastRequest, tt.want) {
+			t.Errorf("%s sent %s, want %s", tt.args, protojson.Format(f.lastRequest), protojson.Format(tt.want))
 		}
 	}
 }
 
-func TestWrongUsage(t *testing.T) {
+func TestOrchestratorUsageErrors(t *testing.T) {
 	for _, args := range []string{
 		"recovery list a b", "recovery list shop/", "recovery list shop --keyspace shop", "recovery list --shard -80", "recovery list --since yesterday", "recovery list --run --declined",
 		"recovery show", "recovery allow", "recovery allow /x", "orchestrator mode loud", "orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
 		"maintenance start --reason x", "maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z", "maintenance start --until soon", "maintenance end",
 	} {
 		f := new(fakeOrchestrator)
-		code, out, errOut := run(t.Context(), t, serve(t, f), strings.Fields(args)...)
-		if code != console.ExitUsage || out != "" || f.asked != nil {
+		code, out, errOut := runOps(t.Context(), t, serve(t, f), strings.Fields(args)...)
+		if code != console.ExitUsage || out != "" || f.lastRequest != nil {
 			t.Errorf("%s: exit code %d, output %q, error output %q", args, code, out, errOut)
 		}
 	}

@@ -16,30 +16,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *commands) recoveryCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "recovery", Short: "Repairs of shards and changes of primaries: what was done, and what was not", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+func (a *opsCommands) recoveryCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.recoveryList(), a.recoveryShow(), a.recoveryAllow())
 	return cmd
 }
 
-func (a *commands) recoveryList() *cobra.Command {
-	var where place
-	var cure, since string
+func (a *opsCommands) recoveryList() *cobra.Command {
+	var where scopeFlags
+	var action, since string
 	var run, declined bool
 	cmd := &cobra.Command{
-		Use: "list [KEYSPACE[/SHARD]]", Short: "List the recoveries that run, have ended or were not begun, those that began last first", Args: atMostOne("KEYSPACE[/SHARD]"),
+		Use: "list [KEYSPACE[/SHARD]]", Short: "List running, finished and declined recoveries, newest first", Args: atMostOne("KEYSPACE[/SHARD]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
 				return err
 			}
-			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Cure: console.Given(cmd, "cure", cure)}
-			if req.Since, err = instant(since, time.Now()); err != nil {
+			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Cure: console.FlagIfSet(cmd, "cure", action)}
+			if req.Since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
 			switch {
 			case run && declined:
-				return console.Usagef("--run and --declined together are all of them: give neither")
+				return console.Usagef("--run and --declined are mutually exclusive; omit both to list all recoveries")
 			case run:
 				req.Outcome = controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum()
 			case declined:
@@ -56,47 +56,47 @@ func (a *commands) recoveryList() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	where.flags(cmd)
-	cmd.Flags().StringVar(&cure, "cure", "", "only of this kind, such as emergency_reparent")
-	cmd.Flags().StringVar(&since, "since", "", "none that ended before: a time (2026-11-21T15:04:05Z) or how long ago (2h)")
-	cmd.Flags().BoolVar(&run, "run", false, "only those that were begun")
-	cmd.Flags().BoolVar(&declined, "declined", false, "only those that were considered and not begun")
+	where.register(cmd)
+	cmd.Flags().StringVar(&action, "cure", "", "list only recoveries with this action, such as emergency_reparent")
+	cmd.Flags().StringVar(&since, "since", "", "omit recoveries that ended before this time (2026-11-21T15:04:05Z) or longer ago than this (2h)")
+	cmd.Flags().BoolVar(&run, "run", false, "list only recoveries that were started")
+	cmd.Flags().BoolVar(&declined, "declined", false, "list only recoveries that were considered but not started")
 	return cmd
 }
 
-func (a *commands) recoveryTable(list []*controlv1.Recovery) error {
+func (a *opsCommands) recoveryTable(list []*controlv1.Recovery) error {
 	var rows [][]string
 	for _, r := range list {
-		state := workflow.StateWord(r.GetState())
+		state := workflow.StateName(r.GetState())
 		if r.GetCleared() {
-			state += ", allowed"
+			state += ", acknowledged"
 		}
 		rows = append(rows, []string{
-			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetCure(), r.GetTablet(), state, console.TimeCell(r.GetBeganAt()), took(r), whyOf(r),
+			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetCure(), r.GetTablet(), state, console.FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
 		})
 	}
-	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "CURE", "TABLET", "STATE", "BEGAN", "TOOK", "REASON"}, rows)
+	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON"}, rows)
 }
 
-// whyOf is why a recovery is in its state; of one that was declined also how often, and when last.
-func whyOf(r *controlv1.Recovery) string {
+// recoveryReason returns the reason for a recovery's state. For a repeatedly declined recovery it adds the count and the last occurrence.
+func recoveryReason(r *controlv1.Recovery) string {
 	if r.GetState() != workflowv1.State_STATE_DECLINED || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return r.GetReason()
 	}
-	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), console.Counted(int(r.GetTimes()), "time"), console.TimeCell(r.GetEndedAt()))
+	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), console.Pluralize(int(r.GetTimes()), "time"), console.FormatTime(r.GetEndedAt()))
 }
 
-// took is how long a recovery took; empty if it has not ended, or was not begun.
-func took(r *controlv1.Recovery) string {
+// recoveryDuration formats the duration of a recovery. It returns "" if the recovery is still running or was declined.
+func recoveryDuration(r *controlv1.Recovery) string {
 	if r.GetState() == workflowv1.State_STATE_DECLINED || r.GetEndedAt() == nil || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return ""
 	}
-	return console.TookCell(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
+	return console.FormatDuration(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
 }
 
-func (a *commands) recoveryShow() *cobra.Command {
+func (a *opsCommands) recoveryShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show ID", Short: "Show a recovery: what was seen and what not, what was decided and why not otherwise, and each step", Args: console.ExactArgs("ID"),
+		Use: "show ID", Short: "Show a recovery's evidence, decision, rejected alternatives and steps", Args: console.ExactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetRecovery, &controlv1.GetRecoveryRequest{Id: &args[0]})
 			if err != nil {
@@ -112,24 +112,24 @@ func (a *commands) recoveryShow() *cobra.Command {
 	return cmd
 }
 
-// printRecovery tells a recovery in the order in which it went: who decided what, by which evidence, and what was done.
-func (a *commands) printRecovery(res *controlv1.GetRecoveryResponse) error {
+// printRecovery prints a recovery's summary, its evidence and its steps.
+func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	r, w := res.GetRecovery(), res.GetWorkflow()
-	state := workflow.StateWord(r.GetState())
+	state := workflow.StateName(r.GetState())
 	if r.GetCleared() {
-		state += "; the next one is allowed"
+		state += "; acknowledged"
 	}
-	a.line("recovery", r.GetId())
-	a.line("title", r.GetTitle())
-	a.line("shard", fmt.Sprintf("%s/%s, term %d", r.GetKeyspace(), r.GetShard(), r.GetTerm()))
-	a.line("tablet", r.GetTablet())
-	a.line("cause", r.GetCause())
-	a.line("cure", r.GetCure())
-	a.line("state", state)
-	a.line("reason", whyOf(r))
-	a.line("began", joined(console.TimeCell(r.GetBeganAt()), r.GetCreatedBy()))
-	a.line("took", took(r))
-	a.line("node", r.GetNode())
+	a.printField("recovery", r.GetId())
+	a.printField("title", r.GetTitle())
+	a.printField("shard", fmt.Sprintf("%s/%s, term %d", r.GetKeyspace(), r.GetShard(), r.GetTerm()))
+	a.printField("tablet", r.GetTablet())
+	a.printField("cause", r.GetCause())
+	a.printField("action", r.GetCure())
+	a.printField("state", state)
+	a.printField("reason", recoveryReason(r))
+	a.printField("started", timeAndActor(console.FormatTime(r.GetBeganAt()), r.GetCreatedBy()))
+	a.printField("took", recoveryDuration(r))
+	a.printField("node", r.GetNode())
 	if err := a.printEvidence(w.GetEvidence()); err != nil {
 		return err
 	}
@@ -141,20 +141,21 @@ func (a *commands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	return a.Table([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows)
 }
 
-// line prints a name and what it is; nothing if that is not known.
-func (a *commands) line(name, value string) {
+// printField prints a name and its value, or nothing if the value is empty.
+func (a *opsCommands) printField(name, value string) {
 	if value != "" {
 		fmt.Fprintf(a.Out, "%-12s%s\n", name, value)
 	}
 }
 
-func (a *commands) recoveryAllow() *cobra.Command {
+func (a *opsCommands) recoveryAllow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "allow ID|KEYSPACE/SHARD", Short: "Allow another recovery of a shard after one that failed", Args: console.ExactArgs("ID|KEYSPACE/SHARD"),
-		Long: "Allow another recovery of a shard after one that failed.\n\nAfter an emergency reparent that failed, the next one for the same reason waits for new evidence or for a person.\n" +
-			"This says that a person has looked: of all recoveries of the shard that failed until now none holds up the next.",
+		Use: "allow ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
+		Example: "  pelorus recovery allow commerce/-80",
+		Args:    console.ExactArgs("ID|KEYSPACE/SHARD"),
+		Long:    "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.AllowRecoveryRequest{By: proto.String(console.User())}
+			req := &controlv1.AllowRecoveryRequest{By: proto.String(console.CurrentUser())}
 			if strings.Contains(args[0], "/") {
 				keyspace, shard, err := console.SplitShard(args[0])
 				if err != nil {
@@ -169,15 +170,15 @@ func (a *commands) recoveryAllow() *cobra.Command {
 				return err
 			}
 			c := res.GetClearance()
-			return a.Done(res, "recoveries of %s/%s are allowed again; looked at: %s", c.GetKeyspace(), c.GetShard(), console.Counted(len(res.GetRecoveries()), "failure"))
+			return a.PrintOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s", c.GetKeyspace(), c.GetShard(), console.Pluralize(len(res.GetRecoveries()), "failure"))
 		},
 	}
 	a.JSONFlag(cmd)
 	return cmd
 }
 
-// instant reads a time, or how long ago it was; nil of an empty text.
-func instant(text string, now time.Time) (*timestamppb.Timestamp, error) {
+// parseSince parses an RFC 3339 time or a duration before now. It returns nil for an empty string.
+func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	if text == "" {
 		return nil, nil
 	}
@@ -186,7 +187,7 @@ func instant(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return nil, console.Usagef("%q is neither a time such as 2026-11-21T15:04:05Z nor a duration such as 2h", text)
+		return nil, console.Usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h", text)
 	}
 	return timestamppb.New(at), nil
 }

@@ -19,84 +19,84 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *commands) reshardCommand() *cobra.Command {
+func (a *opsCommands) reshardCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reshard", Short: "Give the rows of shards to other shards while applications go on", GroupID: console.GroupCluster, RunE: console.HelpOnly,
-		Long: "Give the rows of shards to other shards of the same key ranges while applications go on.\n\n`create` copies the rows and follows their changes, `switch-traffic` lets the other " +
-			"shards serve, `reverse-traffic`\nturns back, `complete` makes it final, and `cancel` takes everything back. docs/resharding.md has an example.",
+		Use: "reshard", Short: "Split or merge shards online", GroupID: console.GroupCluster, RunE: console.HelpOnly,
+		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target shards.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as KEYSPACE.NAME, with a NAME of your choice.\nSee docs/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.reshardCreate())
-	cmd.AddCommand(a.moving()...)
+	cmd.AddCommand(a.migrationCommands()...)
 	return cmd
 }
 
-func (a *commands) moveTablesCommand() *cobra.Command {
+func (a *opsCommands) moveTablesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "movetables", Short: "Give tables of one keyspace to another while applications go on", GroupID: console.GroupCluster, RunE: console.HelpOnly,
-		Long: "Give tables of one keyspace to another while applications go on: to one with more shards, or fewer, or others.\n\n`create` copies the rows and follows their changes, " +
-			"`switch-traffic` lets the other keyspace serve them, under\nwhichever name statements use, `reverse-traffic` turns back, `complete` makes it final, and `cancel` takes everything\nback. " +
-			"docs/resharding.md has an example.\n\nMove together what is joined: gateways refuse joins across keyspaces.",
+		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: console.GroupCluster, RunE: console.HelpOnly,
+		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See docs/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
-	cmd.AddCommand(a.moving()...)
+	cmd.AddCommand(a.migrationCommands()...)
 	return cmd
 }
 
-func (a *commands) materializeCommand() *cobra.Command {
+func (a *opsCommands) materializeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "materialize", Short: "Keep a table up to date with what a query of another keyspace returns", GroupID: console.GroupCluster, RunE: console.HelpOnly,
-		Long: "Keep a table up to date with what a query of another keyspace returns: columns and expressions of the rows of one\ntable, or COUNT and SUM over groups of them. `cancel` ends it, with --keep-data the table stays as it is then.",
+		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: console.GroupCluster, RunE: console.HelpOnly,
+		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
 	}
 	cmd.AddCommand(a.materializeCreate(), a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardCancel())
 	return cmd
 }
 
-func (a *commands) materializeCreate() *cobra.Command {
+func (a *opsCommands) materializeCreate() *cobra.Command {
 	var source, query, into string
-	var how copying
-	var want wish
+	var copyOpts copyFlags
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE", Short: "Begin to keep a table of this keyspace up to date", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE", Short: "Create a materialized table in KEYSPACE and keep it in sync",
+		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
+			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
+		Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if source == "" || query == "" || into == "" {
-				return console.Usagef("say what to keep where: --source, --query and --into")
+				return console.Usagef("--source, --query and --into are required")
 			}
-			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &want.dryRun, By: proto.String(console.User()), FullSpeed: &how.fast, Priority: &how.priority}
+			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()), FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
 			if err != nil {
 				return err
 			}
-			return a.copies(cmd, want, res, res.GetWorkflow(), res.GetSteps())
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&source, "source", "", "the keyspace that has the rows")
-	cmd.Flags().StringVar(&query, "query", "", "SELECT from one table of it, with or without GROUP BY")
-	cmd.Flags().StringVar(&into, "into", "", "the table that is made for the result")
-	how.speedFlags(cmd)
-	want.flags(cmd, "until all rows are there")
+	cmd.Flags().StringVar(&source, "source", "", "keyspace that the query reads from (required)")
+	cmd.Flags().StringVar(&query, "query", "", "SELECT statement on one source table, optionally with GROUP BY (required)")
+	cmd.Flags().StringVar(&into, "into", "", "name of the table to create for the result (required)")
+	copyOpts.registerThrottling(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd
 }
 
-// moving are the verbs for every workflow that moves rows.
-func (a *commands) moving() []*cobra.Command {
+// migrationCommands returns the subcommands shared by reshard and movetables.
+func (a *opsCommands) migrationCommands() []*cobra.Command {
 	return []*cobra.Command{a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardSwitch(), a.reshardReverse(), a.reshardComplete(), a.reshardCancel()}
 }
 
-// wish are the flags that all verbs have.
-type wish struct{ dryRun, wait bool }
+// operationFlags holds the flags common to all workflow operations.
+type operationFlags struct{ dryRun, wait bool }
 
-func (w *wish) flags(cmd *cobra.Command, until string) {
-	cmd.Flags().BoolVar(&w.dryRun, "dry-run", false, "say the steps, do nothing")
-	cmd.Flags().BoolVar(&w.wait, "wait", false, until)
+func (w *operationFlags) register(cmd *cobra.Command, waitHelp string) {
+	cmd.Flags().BoolVar(&w.dryRun, "dry-run", false, "print the steps without making changes")
+	cmd.Flags().BoolVar(&w.wait, "wait", false, waitHelp)
 }
 
-// recorded says what came of a wish: the steps of a dry run, the end of the operation, or that it goes on.
-func (a *commands) recorded(cmd *cobra.Command, want wish, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step, does string) error {
+// reportOperation reports on a submitted operation. It prints the steps of a dry run, waits for the result with --wait, and otherwise confirms that the operation has started.
+func (a *opsCommands) reportOperation(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step, activity string) error {
 	switch {
-	case want.dryRun && a.JSON:
+	case opts.dryRun && a.JSON:
 		return a.PrintProto(res)
-	case want.dryRun:
+	case opts.dryRun:
 		var rows [][]string
 		for _, s := range steps {
 			rows = append(rows, []string{s.GetName(), s.GetTarget(), s.GetDetail()})
@@ -104,43 +104,45 @@ func (a *commands) recorded(cmd *cobra.Command, want wish, res proto.Message, w 
 		err := a.Table([]string{"STEP", "TARGET", "DETAIL"}, rows)
 		fmt.Fprintln(a.Out, "\nnothing was changed")
 		return err
-	case want.wait:
+	case opts.wait:
 		return a.waitAndPrint(cmd, w, w.GetOperation().GetCancels())
 	}
-	return a.Done(res, "workflow %s %s; `pelorus %s show %[1]s` says how far it is", w.GetId(), does, w.GetKind())
+	return a.PrintOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`", w.GetId(), activity, w.GetKind())
 }
 
-func (a *commands) reshardCreate() *cobra.Command {
+func (a *opsCommands) reshardCreate() *cobra.Command {
 	var sources, targets []string
-	var how copying
-	var want wish
+	var copyOpts copyFlags
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source-shards A,B --target-shards C,D", Short: "Begin to copy rows from shards that serve to shards that do not", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "create KEYSPACE.NAME --source-shards A,B --target-shards C,D", Short: "Start copying rows from the source shards to the target shards",
+		Example: "  pelorus reshard create commerce.split --source-shards=-80 --target-shards=-40,40-80",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(sources) == 0 || len(targets) == 0 {
-				return console.Usagef("say which shards: --source-shards and --target-shards")
+				return console.Usagef("--source-shards and --target-shards are required")
 			}
-			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &want.dryRun, By: proto.String(console.User()),
-				EarlyIndexes: &how.early, FullSpeed: &how.fast, Priority: &how.priority, OnDdl: how.onDDL.said}
+			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
 			if err != nil {
 				return err
 			}
-			return a.copies(cmd, want, res, res.GetWorkflow(), res.GetSteps())
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "shards that serve, whose rows are moved")
-	cmd.Flags().StringSliceVar(&targets, "target-shards", nil, "shards of the same keys that do not serve yet")
-	how.flags(cmd)
-	want.flags(cmd, "until all rows are copied")
+	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "comma-separated serving shards to copy from (required)")
+	cmd.Flags().StringSliceVar(&targets, "target-shards", nil, "comma-separated non-serving shards to copy to, covering the same key range (required)")
+	copyOpts.register(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd
 }
 
-// copies says that a copy has begun, or waits until all rows are there.
-func (a *commands) copies(cmd *cobra.Command, want wish, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step) error {
-	if !want.wait || want.dryRun {
-		return a.recorded(cmd, want, res, w, steps, "begins to copy")
+// reportCopy reports that a copy has started or, with --wait, waits until it is complete.
+func (a *opsCommands) reportCopy(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step) error {
+	if !opts.wait || opts.dryRun {
+		return a.reportOperation(cmd, opts, res, w, steps, "is starting the copy")
 	}
 	if err := a.waitAndPrint(cmd, w, false); err != nil {
 		return err
@@ -148,86 +150,88 @@ func (a *commands) copies(cmd *cobra.Command, want wish, res proto.Message, w *w
 	return a.awaitCopy(cmd, w.GetId())
 }
 
-func (a *commands) moveTablesCreate() *cobra.Command {
+func (a *opsCommands) moveTablesCreate() *cobra.Command {
 	var source string
 	var tables []string
 	var all bool
-	var how copying
-	var want wish
+	var copyOpts copyFlags
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables", Short: "Begin to copy tables from another keyspace into this one", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables", Short: "Start copying tables from the source keyspace into KEYSPACE",
+		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case source == "":
-				return console.Usagef("say where the tables are: --source")
+				return console.Usagef("--source is required")
 			case (len(tables) > 0) == all:
-				return console.Usagef("say which tables: either --tables or --all-tables")
+				return console.Usagef("exactly one of --tables and --all-tables is required")
 			}
-			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &want.dryRun, By: proto.String(console.User()),
-				EarlyIndexes: &how.early, FullSpeed: &how.fast, Priority: &how.priority, OnDdl: how.onDDL.said}
+			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
 			if err != nil {
 				return err
 			}
-			return a.copies(cmd, want, res, res.GetWorkflow(), res.GetSteps())
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&source, "source", "", "the keyspace that has the tables now")
-	cmd.Flags().StringSliceVar(&tables, "tables", nil, "tables to move")
-	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source but its sequences")
-	how.flags(cmd)
-	want.flags(cmd, "until all rows are copied")
+	cmd.Flags().StringVar(&source, "source", "", "keyspace to move the tables from (required)")
+	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to move")
+	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source keyspace except sequence tables")
+	copyOpts.register(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd
 }
 
-// copying are the flags that say how rows are copied.
-type copying struct {
-	early, fast bool
-	priority    int32
-	onDDL       onDDL
+// copyFlags holds the flags that control the copy phase.
+type copyFlags struct {
+	earlyIndexes, fullSpeed bool
+	priority                int32
+	onDDL                   onDDL
 }
 
-func (c *copying) speedFlags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.fast, "full-speed", false, "leave no room for whatever else the servers do")
-	cmd.Flags().Int32Var(&c.priority, "priority", 0, "copies of a lower one wait for this one, if they need one of its shards")
+func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.fullSpeed, "full-speed", false, "disable throttling (the copy may slow down application queries)")
+	cmd.Flags().Int32Var(&c.priority, "priority", 0, "priority of the copy; lower-priority copies that use one of the same shards wait for it")
 }
 
-func (c *copying) flags(cmd *cobra.Command) {
-	c.speedFlags(cmd)
-	cmd.Flags().BoolVar(&c.early, "early-indexes", false, "keep the targets' indexes up to date with each row, instead of making them when all rows are there")
-	cmd.Flags().Var(&c.onDDL, "on-ddl", "when a moved table is altered: stop (the default), apply it to the copies (means --early-indexes), or ignore it")
+func (c *copyFlags) register(cmd *cobra.Command) {
+	c.registerThrottling(cmd)
+	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false, "maintain secondary indexes on the targets during the copy instead of building them afterward")
+	cmd.Flags().Var(&c.onDDL, "on-ddl", "action when a source table is altered: stop the stream (default), apply the DDL to the targets (implies --early-indexes), or ignore it")
 }
 
-// onDDL is the flag --on-ddl.
-type onDDL struct{ said *reshardv1.OnDdl }
+// onDDL implements pflag.Value for --on-ddl.
+type onDDL struct{ value *reshardv1.OnDdl }
 
 func (*onDDL) Type() string { return "stop|apply|ignore" }
 
 func (o *onDDL) String() string {
-	if o.said == nil {
+	if o.value == nil {
 		return ""
 	}
-	return strings.ToLower(strings.TrimPrefix(o.said.String(), "ON_DDL_"))
+	return strings.ToLower(strings.TrimPrefix(o.value.String(), "ON_DDL_"))
 }
 
 func (o *onDDL) Set(word string) error {
 	n := reshardv1.OnDdl_value["ON_DDL_"+strings.ToUpper(word)]
 	if n == 0 {
-		return errors.New("say stop, apply or ignore")
+		return errors.New("must be stop, apply or ignore")
 	}
-	o.said = reshardv1.OnDdl(n).Enum()
+	o.value = reshardv1.OnDdl(n).Enum()
 	return nil
 }
 
-// copyLook is the pause between two looks at a copy.
-const copyLook = 250 * time.Millisecond
+// streamPollInterval is the interval between polls of a workflow's streams.
+const streamPollInterval = 250 * time.Millisecond
 
-// awaitCopy shows how far the copy is until all rows are there.
-func (a *commands) awaitCopy(cmd *cobra.Command, id string) error {
+// awaitCopy displays progress until the copy phase is complete.
+func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
 	return a.watchStreams(cmd, id, func(res *controlv1.GetReshardResponse) (bool, error) {
 		if workflow.Final(res.GetWorkflow().GetState()) {
-			return false, errors.New("the workflow is " + workflow.StateWord(res.GetWorkflow().GetState()))
+			return false, errors.New("the workflow is " + workflow.StateName(res.GetWorkflow().GetState()))
 		}
 		for _, s := range res.GetStreams() {
 			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" {
@@ -238,34 +242,34 @@ func (a *commands) awaitCopy(cmd *cobra.Command, id string) error {
 	})
 }
 
-// watchStreams shows the streams of a workflow until enough says so.
-func (a *commands) watchStreams(cmd *cobra.Command, id string, enough func(*controlv1.GetReshardResponse) (bool, error)) error {
-	tick := time.NewTicker(copyLook)
+// watchStreams displays a workflow's streams until isDone returns true or an error.
+func (a *opsCommands) watchStreams(cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error)) error {
+	tick := time.NewTicker(streamPollInterval)
 	defer tick.Stop()
-	view := live{w: a.Err}
+	view := liveView{w: a.Err}
 	for {
 		res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
-			view.show(streamLines(res.GetStreams()), streamNews(res.GetStreams()))
-			if over, err := enough(res); over || err != nil {
+			view.show(streamLines(res.GetStreams()), streamProgressKey(res.GetStreams()))
+			if done, err := isDone(res); done || err != nil {
 				return err
 			}
 		case cmd.Context().Err() == nil:
-			view.show([]string{console.Message(err)}, err.Error())
+			view.show([]string{console.FormatError(err)}, err.Error())
 		}
 		select {
 		case <-tick.C:
 		case <-cmd.Context().Done():
-			return fmt.Errorf("workflow %s goes on without being waited for: %w", id, cmd.Context().Err())
+			return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, cmd.Context().Err())
 		}
 	}
 }
 
-func (a *commands) reshardShow() *cobra.Command {
+func (a *opsCommands) reshardShow() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show how far a workflow and its streams are", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if watch {
 				return a.watchStreams(cmd, args[0], func(res *controlv1.GetReshardResponse) (bool, error) {
@@ -283,85 +287,89 @@ func (a *commands) reshardShow() *cobra.Command {
 				return err
 			}
 			if len(res.GetStreams()) > 0 {
-				_, err = fmt.Fprintln(a.Out, "\nstreams from\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
+				_, err = fmt.Fprintln(a.Out, "\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
 				return err
 			}
 			for _, d := range res.GetMovement().GetDebts() {
 				if len(d.GetIndex()) > 0 {
-					fmt.Fprintf(a.Out, "kept on %s/%s, without some indexes until its agent makes them: tables %v\n", d.GetKeyspace(), d.GetShard(), d.GetIndex())
+					fmt.Fprintf(a.Out, "pending on %s/%s: its agent will build the missing indexes of the kept tables %v\n", d.GetKeyspace(), d.GetShard(), d.GetIndex())
 					continue
 				}
-				fmt.Fprintf(a.Out, "left on %s/%s, until its agent removes it: tables %v\n", d.GetKeyspace(), d.GetShard(), slices.Concat(d.GetDrop(), d.GetEmpty()))
+				fmt.Fprintf(a.Out, "pending cleanup on %s/%s: its agent will drop or empty the tables %v\n", d.GetKeyspace(), d.GetShard(), slices.Concat(d.GetDrop(), d.GetEmpty()))
 			}
 			return nil
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&watch, "watch", false, "again and again, until the workflow is over")
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh the stream progress until the workflow finishes")
 	return cmd
 }
 
-func (a *commands) reshardPause() *cobra.Command {
-	var want wish
+func (a *opsCommands) reshardPause() *cobra.Command {
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "pause KEYSPACE.NAME", Short: "Stop the streams, or the operation that is under way once nothing is held up", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "pause KEYSPACE.NAME", Short: "Pause the streams, or the running operation at its next safe point",
+		Example: "  pelorus reshard pause commerce.split",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], DryRun: &want.dryRun, By: proto.String(console.User())})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())})
 			if err != nil {
 				return err
 			}
-			if !want.wait || want.dryRun {
-				return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "pauses")
+			if !opts.wait || opts.dryRun {
+				return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is pausing")
 			}
 			w, err := a.followAndPrint(cmd, res.GetWorkflow())
-			if err != nil || w.GetState() == workflowv1.State_STATE_PAUSED { // as it was to be
+			if err != nil || w.GetState() == workflowv1.State_STATE_PAUSED { // paused is the requested state
 				return err
 			}
-			return unwanted(w, false)
+			return outcomeError(w, false)
 		},
 	}
 	a.JSONFlag(cmd)
-	want.flags(cmd, "until it stands still")
+	opts.register(cmd, "wait until the workflow is paused")
 	return cmd
 }
 
-func (a *commands) reshardResume() *cobra.Command {
+func (a *opsCommands) reshardResume() *cobra.Command {
 	var policy onDDL
-	var want wish
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "resume KEYSPACE.NAME", Short: "Go on after a pause, or when a person was waited for", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "resume KEYSPACE.NAME", Short: "Resume a workflow that is paused or waiting for an operator",
+		Example: "  pelorus reshard resume commerce.split",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.ResumeReshardRequest{Id: &args[0], DryRun: &want.dryRun, By: proto.String(console.User()), Args: &reshardv1.ResumeArgs{OnDdl: policy.said}}
+			req := &controlv1.ResumeReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()), Args: &reshardv1.ResumeArgs{OnDdl: policy.value}}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
 			if err != nil {
 				return err
 			}
-			return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "goes on")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is resuming")
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().Var(&policy, "on-ddl", "what is done from now on when a moved table is altered, also about a statement before which a stream stands")
-	want.flags(cmd, "until the streams run, or the operation that goes on is over")
+	cmd.Flags().Var(&policy, "on-ddl", "change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
+	opts.register(cmd, "wait until the streams are running or the resumed operation has finished")
 	return cmd
 }
 
-func (a *commands) reshardVerify() *cobra.Command {
-	var want wish
+func (a *opsCommands) reshardVerify() *cobra.Command {
+	var opts operationFlags
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use: "verify KEYSPACE.NAME", Short: "Compare all rows of both sides", Args: console.ExactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMoved(cmd, args[0], want, every) },
+		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target", Args: console.ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
 	}
 	a.JSONFlag(cmd)
-	want.flags(cmd, "until all is compared")
-	cmd.Flags().DurationVar(&every, "every", 0, "wait, and compare all again after this time, until rows differ or the workflow is over")
+	opts.register(cmd, "wait until the comparison has finished")
+	cmd.Flags().DurationVar(&every, "every", 0, "repeat the comparison after this interval until rows differ or the workflow finishes (implies --wait)")
 	return cmd
 }
 
-// verifyMoved compares both sides of a workflow that moves rows, again and again if every is a time. The workflow rests in between, so that its traffic can be turned.
-func (a *commands) verifyMoved(cmd *cobra.Command, id string, want wish, every time.Duration) error {
-	if every <= 0 || want.dryRun {
-		return a.verifyOnce(cmd, id, want)
+// verifyMigration compares the source and target of a migration, repeatedly if every is positive. The workflow is idle between rounds, so traffic can still be switched.
+func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
+	if every <= 0 || opts.dryRun {
+		return a.verifyOnce(cmd, id, opts)
 	}
 	for round := 0; ; round++ {
 		res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
@@ -384,9 +392,9 @@ func (a *commands) verifyMoved(cmd *cobra.Command, id string, want wish, every t
 	}
 }
 
-// verifyRound is one of many comparisons. Rows that changed too fast are no error: the next one may get at them.
-func (a *commands) verifyRound(cmd *cobra.Command, id string) error {
-	res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, By: proto.String(console.User())})
+// verifyRound runs one round of a repeated comparison. Rows that changed too fast to compare are not an error, because a later round may cover them.
+func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
+	res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, By: proto.String(console.CurrentUser())})
 	if err != nil {
 		return err
 	}
@@ -395,78 +403,85 @@ func (a *commands) verifyRound(cmd *cobra.Command, id string) error {
 		return err
 	}
 	facts := workflow.Facts(w.GetFacts())
-	wrong, _ := facts.Number(moves.FactWrong)
-	if restless, _ := facts.Number(moves.FactRestless); restless > 0 && wrong == 0 {
+	mismatched, _ := facts.Number(moves.FactWrong)
+	if unstable, _ := facts.Number(moves.FactUnverified); unstable > 0 && mismatched == 0 {
 		return nil
 	}
-	return unwanted(w, false)
+	return outcomeError(w, false)
 }
 
-func (a *commands) verifyOnce(cmd *cobra.Command, id string, want wish) error {
-	res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, DryRun: &want.dryRun, By: proto.String(console.User())})
+func (a *opsCommands) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
+	res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())})
 	if err != nil {
 		return err
 	}
-	return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "compares")
+	return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is comparing source and target")
 }
 
-// switchFlags are those of both directions.
-func switchFlags(cmd *cobra.Command, want *wish) func() *reshardv1.SwitchArgs {
+// switchFlags adds the flags shared by switch-traffic and reverse-traffic.
+func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.SwitchArgs {
 	var types []string
 	var lag time.Duration
 	var unverified, force bool
-	cmd.Flags().StringSliceVar(&types, "tablet-types", nil, "whose statements: primary, replica, rdonly (default all)")
-	cmd.Flags().DurationVar(&lag, "max-lag", moves.DefaultLag, "how long the streams may take to catch up before writes are held")
-	cmd.Flags().BoolVar(&unverified, "no-verify", false, "without comparing all rows before")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "end it although the side that served can't follow: there is no way back then")
-	want.flags(cmd, "until the other shards serve")
+	cmd.Flags().StringSliceVar(&types, "tablet-types", nil, "comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
+	cmd.Flags().DurationVar(&lag, "max-lag", moves.DefaultLag, "maximum time the streams may take to catch up before writes are buffered for the cutover")
+	cmd.Flags().BoolVar(&unverified, "no-verify", false, "skip the row comparison before the switch (differences go undetected)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
+	opts.register(cmd, "wait until traffic has been switched")
 	return func() *reshardv1.SwitchArgs {
-		return &reshardv1.SwitchArgs{Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified, ForceUnreachable: console.Given(cmd, "force-unreachable", force)}
+		return &reshardv1.SwitchArgs{Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified, ForceUnreachable: console.FlagIfSet(cmd, "force-unreachable", force)}
 	}
 }
 
-func (a *commands) reshardSwitch() *cobra.Command {
-	var want wish
-	cmd := &cobra.Command{Use: "switch-traffic KEYSPACE.NAME", Short: "Let the other side serve", Args: console.ExactArgs("KEYSPACE.NAME")}
-	args := switchFlags(cmd, &want)
+func (a *opsCommands) reshardSwitch() *cobra.Command {
+	var opts operationFlags
+	cmd := &cobra.Command{Use: "switch-traffic KEYSPACE.NAME", Short: "Switch reads and writes from the source shards to the target shards",
+		Example: "  pelorus reshard switch-traffic commerce.split --tablet-types replica,rdonly --wait\n" +
+			"  pelorus reshard switch-traffic commerce.split --wait",
+		Args: console.ExactArgs("KEYSPACE.NAME")}
+	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
-		req := &controlv1.SwitchTrafficRequest{Id: &names[0], Args: args(), DryRun: &want.dryRun, By: proto.String(console.User())}
+		req := &controlv1.SwitchTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())}
 		res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.SwitchTraffic, req)
 		if err != nil {
 			return err
 		}
-		return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "lets the target shards serve")
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic to the target shards")
 	}
 	a.JSONFlag(cmd)
 	return cmd
 }
 
-func (a *commands) reshardReverse() *cobra.Command {
-	var want wish
-	cmd := &cobra.Command{Use: "reverse-traffic KEYSPACE.NAME", Short: "Let the side serve again that did before", Args: console.ExactArgs("KEYSPACE.NAME")}
-	args := switchFlags(cmd, &want)
+func (a *opsCommands) reshardReverse() *cobra.Command {
+	var opts operationFlags
+	cmd := &cobra.Command{Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the source shards",
+		Example: "  pelorus reshard reverse-traffic commerce.split --wait",
+		Args:    console.ExactArgs("KEYSPACE.NAME")}
+	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
-		req := &controlv1.ReverseTrafficRequest{Id: &names[0], Args: args(), DryRun: &want.dryRun, By: proto.String(console.User())}
+		req := &controlv1.ReverseTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())}
 		res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.ReverseTraffic, req)
 		if err != nil {
 			return err
 		}
-		return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "lets the source shards serve again")
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic back to the source shards")
 	}
 	a.JSONFlag(cmd)
 	return cmd
 }
 
-func (a *commands) reshardComplete() *cobra.Command {
-	var want wish
+func (a *opsCommands) reshardComplete() *cobra.Command {
+	var opts operationFlags
 	var keep, rename, remove, force, rules bool
 	cmd := &cobra.Command{
-		Use: "complete KEYSPACE.NAME", Short: "Make a switch final: the old side loses the rows", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "complete KEYSPACE.NAME", Short: "Make the switch permanent and drop the source tables (irreversible)",
+		Example: "  pelorus reshard complete commerce.split --wait",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CompleteReshardRequest{Id: &args[0], Args: &reshardv1.CompleteArgs{
-				KeepData: console.Given(cmd, "keep-data", keep), RemoveShards: console.Given(cmd, "remove-shards", remove),
-				ForceUnreachable: console.Given(cmd, "force-unreachable", force), KeepRoutingRules: console.Given(cmd, "keep-routing-rules", rules),
-			}, DryRun: &want.dryRun, By: proto.String(console.User())}
+				KeepData: console.FlagIfSet(cmd, "keep-data", keep), RemoveShards: console.FlagIfSet(cmd, "remove-shards", remove),
+				ForceUnreachable: console.FlagIfSet(cmd, "force-unreachable", force), KeepRoutingRules: console.FlagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())}
 			if rename {
 				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
 			}
@@ -474,43 +489,45 @@ func (a *commands) reshardComplete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "makes the switch final")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is completing")
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&keep, "keep-data", false, "leave the old side its tables")
-	cmd.Flags().BoolVar(&rename, "rename-tables", false, "leave the old side its tables as _NAME_old")
-	cmd.Flags().BoolVar(&remove, "remove-shards", false, "reshard: stop the source shards' servers, and remove the shards from the topology")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "leave what can't be reached to that shard's agent, which removes it when it is back")
-	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "moved tables: let statements find them under their old keyspace too (default with --keep-data)")
-	want.flags(cmd, "until it is final")
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the source tables instead of dropping them")
+	cmd.Flags().BoolVar(&rename, "rename-tables", false, "rename the source tables to _NAME_old instead of dropping them")
+	cmd.Flags().BoolVar(&remove, "remove-shards", false, "stop the source shards' servers and remove the shards from the topology (reshard only)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep routing queries that name the source keyspace to the target (movetables only; default with --keep-data)")
+	opts.register(cmd, "wait until the workflow is complete")
 	return cmd
 }
 
-func (a *commands) reshardCancel() *cobra.Command {
-	var want wish
+func (a *opsCommands) reshardCancel() *cobra.Command {
+	var opts operationFlags
 	var keep, force, rules bool
 	cmd := &cobra.Command{
-		Use: "cancel KEYSPACE.NAME", Short: "Take everything back: the targets are as they were before", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "cancel KEYSPACE.NAME", Short: "Roll back the workflow and remove the copied data from the targets",
+		Example: "  pelorus reshard cancel commerce.split --wait",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CancelReshardRequest{Id: &args[0], Args: &reshardv1.CancelArgs{
-				KeepData: console.Given(cmd, "keep-data", keep), ForceUnreachable: console.Given(cmd, "force-unreachable", force),
-				KeepRoutingRules: console.Given(cmd, "keep-routing-rules", rules),
-			}, DryRun: &want.dryRun, By: proto.String(console.User())}
+				KeepData: console.FlagIfSet(cmd, "keep-data", keep), ForceUnreachable: console.FlagIfSet(cmd, "force-unreachable", force),
+				KeepRoutingRules: console.FlagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CancelReshard, req)
 			if err != nil {
 				return err
 			}
-			if want.wait && !want.dryRun {
+			if opts.wait && !opts.dryRun {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
 			}
-			return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "is being taken back")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is rolling back")
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&keep, "keep-data", false, "leave the targets the tables that were copied")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "leave what can't be reached to that shard's agent, which removes it when it is back")
-	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "moved tables: go on to send statements for them to the source")
-	want.flags(cmd, "until everything is taken back")
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the copied tables on the targets")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep the rules that route the tables to the source keyspace (movetables only)")
+	opts.register(cmd, "wait until the rollback has finished")
 	return cmd
 }

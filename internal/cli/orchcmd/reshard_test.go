@@ -19,17 +19,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// fakeReshards answers each wish with the same record.
+// fakeReshards responds to every operation with the same workflow record.
 type fakeReshards struct {
 	controlv1connect.UnimplementedReshardServiceHandler
 	record *workflowv1.Workflow
-	// states are what the workflow is in at each look, verified how often it was asked to compare.
+	// states are the workflow states returned by successive polls. verified counts the VerifyReshard calls.
 	states   []workflowv1.State
 	verified int
 }
 
 func (f *fakeReshards) GetReshard(context.Context, *connect.Request[controlv1.GetReshardRequest]) (*connect.Response[controlv1.GetReshardResponse], error) {
-	now := record(f.states[0], workflowv1.StepState_STEP_STATE_DONE)
+	now := sampleWorkflow(f.states[0], workflowv1.StepState_STEP_STATE_DONE)
 	f.states = f.states[1:]
 	return connect.NewResponse(&controlv1.GetReshardResponse{Workflow: now}), nil
 }
@@ -47,29 +47,29 @@ func (f *fakeReshards) VerifyReshard(context.Context, *connect.Request[controlv1
 	return connect.NewResponse(&controlv1.VerifyReshardResponse{Workflow: f.record}), nil
 }
 
-// TestWaitingForWishes looks at the exit code: it says whether what was wanted has come about.
-func TestWaitingForWishes(t *testing.T) {
-	running := record(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
-	paused := record(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_BEGUN)
-	undoing := record(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_UNDOING)
+// TestWaitExitCodes checks that with --wait the exit code reflects whether the operation succeeded.
+func TestWaitExitCodes(t *testing.T) {
+	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
+	paused := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_BEGUN)
+	undoing := sampleWorkflow(workflowv1.State_STATE_PAUSED, workflowv1.StepState_STEP_STATE_UNDOING)
 	undoing.Operation.Back = proto.Bool(true)
-	rests := record(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_DONE)
-	differs := record(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_PENDING)
+	idle := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_DONE)
+	differs := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_PENDING)
 	differs.Operation.Back, differs.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows differ")
 	for _, tt := range []struct {
 		verb string
 		then *workflowv1.Workflow
 		code int
 	}{
-		{"pause", paused, 0}, {"pause", undoing, 0}, {"pause", rests, 0}, {"pause", differs, console.ExitFailed},
-		{"resume", rests, 0}, {"resume", differs, console.ExitFailed}, {"resume", paused, console.ExitRefused},
-		{"verify", rests, 0}, {"verify", differs, console.ExitFailed}, {"verify", paused, console.ExitRefused},
+		{"pause", paused, 0}, {"pause", undoing, 0}, {"pause", idle, 0}, {"pause", differs, console.ExitFailed},
+		{"resume", idle, 0}, {"resume", differs, console.ExitFailed}, {"resume", paused, console.ExitRefused},
+		{"verify", idle, 0}, {"verify", differs, console.ExitFailed}, {"verify", paused, console.ExitRefused},
 	} {
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewReshardServiceHandler(&fakeReshards{record: running}))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{tt.then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := run(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb, "shop.move", "--wait")
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb, "shop.move", "--wait")
 		srv.Close()
 		if code != tt.code || !strings.Contains(out, "shop.move") {
 			t.Errorf("%s, then %s: exit code %d, want %d\n%s%s", tt.verb, tt.then.GetState(), code, tt.code, out, errOut)
@@ -77,21 +77,21 @@ func TestWaitingForWishes(t *testing.T) {
 	}
 }
 
-// TestVerifyAgain: --every compares whenever the workflow rests, until that is over or rows differ.
-func TestVerifyAgain(t *testing.T) {
-	const rests, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
-	for found, want := range map[string][2]int{"": {0, 3}, moves.FactRestless: {0, 3}, moves.FactWrong: {console.ExitFailed, 1}} {
-		then := record(rests, workflowv1.StepState_STEP_STATE_DONE)
+// TestVerifyEvery checks that --every compares whenever the workflow is idle, until it finishes or rows differ.
+func TestVerifyEvery(t *testing.T) {
+	const idle, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
+	for found, want := range map[string][2]int{"": {0, 3}, moves.FactUnverified: {0, 3}, moves.FactWrong: {console.ExitFailed, 1}} {
+		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {
 			then.Operation.Back, then.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows are not known to be equal")
 			then.Facts = workflow.Facts{found: workflow.Number(7)}
 		}
-		fake := &fakeReshards{record: record(runs, workflowv1.StepState_STEP_STATE_BEGUN), states: []workflowv1.State{rests, rests, runs, rests, workflowv1.State_STATE_DONE}}
+		fake := &fakeReshards{record: sampleWorkflow(runs, workflowv1.StepState_STEP_STATE_BEGUN), states: []workflowv1.State{idle, idle, runs, idle, workflowv1.State_STATE_DONE}}
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewReshardServiceHandler(fake))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := run(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify", "shop.move", "--every=1ms")
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify", "shop.move", "--every=1ms")
 		srv.Close()
 		if got := [2]int{code, fake.verified}; got != want {
 			t.Errorf("with %q: exit code and comparisons %v, want %v\n%s%s", found, got, want, out, errOut)
@@ -99,7 +99,7 @@ func TestVerifyAgain(t *testing.T) {
 	}
 }
 
-// TestStreamLines: each shard has a bar, and so has the table under way.
+// TestStreamLines checks the progress bars for a shard and for the table being copied.
 func TestStreamLines(t *testing.T) {
 	got := strings.Join(streamLines([]*controlv1.ShardStream{
 		{Shard: proto.String("-80"), Status: &tabletv1.StreamStatus{
@@ -110,7 +110,7 @@ func TestStreamLines(t *testing.T) {
 	}), "\n")
 	const want = `-80  [############............]  50 %  500 of about 1000 rows (2.5 MB), 50/s, about 10s left
      [######..................]  25 %  100 of about 400 in table item
-80-  follows, 7 changes so far`
+80-  replicating, 7 changes so far`
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

@@ -11,13 +11,13 @@ import (
 )
 
 const (
-	// barWidth is how many characters a full bar has.
+	// barWidth is the width of a progress bar in characters.
 	barWidth = 24
-	// plainStep is how much further a copy must be, in percent, before a line is written where lines can't be drawn anew.
-	plainStep = 10
+	// plainStepPercent is the progress between two updates when the output is not a terminal.
+	plainStepPercent = 10
 )
 
-// streamLines are the streams of a workflow, one line for each, and one for the table that it copies.
+// streamLines formats one line per stream, plus one for the table that the stream is copying.
 func streamLines(streams []*controlv1.ShardStream) []string {
 	longest := 0
 	for _, s := range streams {
@@ -25,40 +25,40 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 	}
 	var out []string
 	for _, s := range streams {
-		out = append(out, fmt.Sprintf("%-*s  %s", longest, s.GetShard(), streamWords(s)))
+		out = append(out, fmt.Sprintf("%-*s  %s", longest, s.GetShard(), formatStream(s)))
 		if st := s.GetStatus(); st.GetTable() != "" {
 			rows := st.GetTableRows()
-			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s", longest, "", bar(part(rows, st.GetTableTotalRows())), rows, max(rows, st.GetTableTotalRows()), st.GetTable()))
+			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s", longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows, max(rows, st.GetTableTotalRows()), st.GetTable()))
 		}
 	}
 	return out
 }
 
-// streamWords says how a stream is.
-func streamWords(s *controlv1.ShardStream) string {
+// formatStream describes the state of a stream.
+func formatStream(s *controlv1.ShardStream) string {
 	st := s.GetStatus()
 	switch {
 	case s.GetError() != "":
 		return "unknown: " + s.GetError()
 	case st.GetError() != "":
-		return "stands still: " + st.GetError()
+		return "stalled: " + st.GetError()
 	case st == nil || st.Copied == nil:
-		return "begins"
+		return "starting"
 	case st.GetCopied() && st.GetWaitsFor() != "":
-		return "waits for " + st.GetWaitsFor()
+		return "waiting for " + st.GetWaitsFor()
 	case st.GetCopied() && st.Lag == nil:
-		return fmt.Sprintf("follows, %d changes so far", st.GetChanges())
+		return fmt.Sprintf("replicating, %d changes so far", st.GetChanges())
 	case st.GetCopied():
-		return fmt.Sprintf("follows, %s behind, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond), st.GetChanges())
+		return fmt.Sprintf("replicating, lag %s, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond), st.GetChanges())
 	case st.GetIndexing():
-		return bar(100) + fmt.Sprintf("  %d rows; the targets make their indexes", st.GetRows())
+		return progressBar(100) + fmt.Sprintf("  %d rows; building indexes on the targets", st.GetRows())
 	}
-	return copyWords(st)
+	return formatCopyProgress(st)
 }
 
-func copyWords(st *tabletv1.StreamStatus) string {
+func formatCopyProgress(st *tabletv1.StreamStatus) string {
 	total := max(st.GetTotalRows(), st.GetRows())
-	out := bar(percent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
+	out := progressBar(copyPercent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
 	if st.Bytes != nil {
 		out += fmt.Sprintf(" (%.1f MB)", float64(st.GetBytes())/1e6)
 	}
@@ -67,56 +67,58 @@ func copyWords(st *tabletv1.StreamStatus) string {
 		out += fmt.Sprintf(", %.0f/s, about %s left", rate, left.Round(time.Second))
 	}
 	if st.GetWaitsFor() != "" {
-		out += "; waits for " + st.GetWaitsFor()
+		out += "; waiting for " + st.GetWaitsFor()
 	}
 	return out
 }
 
-// percent is how much is copied. The number of all rows is an estimate, so it is not 100 before the copy has ended.
-func percent(st *tabletv1.StreamStatus) int { return part(st.GetRows(), st.GetTotalRows()) }
+// copyPercent returns the progress of a copy. It is capped at 99 because the total row count is an estimate.
+func copyPercent(st *tabletv1.StreamStatus) int {
+	return cappedPercent(st.GetRows(), st.GetTotalRows())
+}
 
-func part(rows, total uint64) int { return int(min(99, 100*rows/max(1, rows, total))) }
+func cappedPercent(rows, total uint64) int { return int(min(99, 100*rows/max(1, rows, total))) }
 
-func bar(percent int) string {
+func progressBar(percent int) string {
 	full := barWidth * percent / 100
 	return fmt.Sprintf("[%s%s] %3d %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), percent)
 }
 
-// live shows lines that change: drawn anew on a terminal, written again elsewhere once there is enough news.
-type live struct {
-	w     io.Writer
-	drawn int
-	said  string
+// liveView displays changing lines. It redraws them in place on a terminal, and otherwise prints them again after each significant change.
+type liveView struct {
+	w       io.Writer
+	drawn   int
+	lastKey string
 }
 
-// show shows lines; news sums up what makes them worth writing again.
-func (l *live) show(lines []string, news string) {
+// show displays lines. If the output is not a terminal, it prints them only when key has changed.
+func (l *liveView) show(lines []string, key string) {
 	if !isTerminal(l.w) {
-		if news != l.said {
-			l.said = news
+		if key != l.lastKey {
+			l.lastKey = key
 			fmt.Fprintln(l.w, strings.Join(lines, "\n"))
 		}
 		return
 	}
-	columns, _ := size(l.w)
+	columns, _ := terminalSize(l.w)
 	var b strings.Builder
 	if l.drawn > 0 {
 		fmt.Fprintf(&b, "\x1b[%dA", l.drawn)
 	}
 	for _, line := range lines {
-		b.WriteString("\r" + cut(line, columns) + eraseLine + "\n")
+		b.WriteString("\r" + truncateLine(line, columns) + eraseLine + "\n")
 	}
-	b.WriteString(eraseUp)
+	b.WriteString(eraseBelow)
 	l.drawn = len(lines)
-	_, _ = io.WriteString(l.w, b.String()) // whoever does not see it any more misses nothing
+	_, _ = io.WriteString(l.w, b.String()) // progress output is best effort
 }
 
-// streamNews sums streams up: what stage each is in, and how far, in steps.
-func streamNews(streams []*controlv1.ShardStream) string {
+// streamProgressKey returns a string that changes whenever a stream changes state or advances by plainStepPercent.
+func streamProgressKey(streams []*controlv1.ShardStream) string {
 	var b strings.Builder
 	for _, s := range streams {
 		st := s.GetStatus()
-		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(), percent(st)/plainStep, st.GetWaitsFor())
+		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(), copyPercent(st)/plainStepPercent, st.GetWaitsFor())
 	}
 	return b.String()
 }

@@ -19,31 +19,29 @@ import (
 )
 
 const (
-	// leastInterval is the shortest time between two looks: each is four calls of control.
-	leastInterval = 100 * time.Millisecond
-	// Sequences of ANSI terminals: a screen of its own without a cursor, its end, and "from the upper left, anew".
-	enterScreen, leaveScreen = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
-	home, eraseLine, eraseUp = "\x1b[H", "\x1b[K", "\x1b[J"
+	// minTopInterval is the shortest refresh interval. Each refresh makes four API calls.
+	minTopInterval = 100 * time.Millisecond
+	// ANSI escape sequences to enter and leave the alternate screen with a hidden cursor, and to redraw it.
+	enterScreen, leaveScreen          = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
+	cursorHome, eraseLine, eraseBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 )
 
-func (a *commands) topCommand() *cobra.Command {
-	var where place
+func (a *opsCommands) topCommand() *cobra.Command {
+	var where scopeFlags
 	var interval time.Duration
 	var once, plain bool
 	cmd := &cobra.Command{
-		Use: "top [KEYSPACE[/SHARD]]", Short: "Shards, findings and recoveries, again and again", GroupID: console.GroupCluster, Args: atMostOne("KEYSPACE[/SHARD]"),
-		Long: "Shards, findings and recoveries, again and again, until it is interrupted.\n\n" +
-			"On a terminal it has the whole screen; into a file or a pipe it writes one look after the other. COMMITS/S are those of the primary, the\n" +
-			"heartbeats of its agent among them; LAG is the largest of the replicas.",
+		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: console.GroupCluster, Args: atMostOne("KEYSPACE[/SHARD]"),
+		Long: "Monitor shards, findings and recoveries until interrupted.\n\nOn a terminal the display fills the screen and refreshes in place. When the output\nis a file or a pipe, each refresh is appended.\n\nCOMMITS/S is the primary's commit rate, including its agent's heartbeats.\nLAG is the highest lag among the shard's replicas.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
 				return err
 			}
-			if interval < leastInterval {
-				return console.Usagef("--interval %s is less than %s", interval, leastInterval)
+			if interval < minTopInterval {
+				return console.Usagef("--interval %s is below the minimum of %s", interval, minTopInterval)
 			}
-			t := &top{commands: a, scope: scope}
+			t := &topRunner{opsCommands: a, scope: scope}
 			if once || a.JSON {
 				return t.once(cmd.Context())
 			}
@@ -51,10 +49,10 @@ func (a *commands) topCommand() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	where.flags(cmd)
-	cmd.Flags().DurationVar(&interval, "interval", time.Second, "time between two looks")
-	cmd.Flags().BoolVar(&once, "once", false, "look once and end")
-	cmd.Flags().BoolVar(&plain, "plain", false, "one look after the other, on a terminal too")
+	where.register(cmd)
+	cmd.Flags().DurationVar(&interval, "interval", time.Second, "refresh interval")
+	cmd.Flags().BoolVar(&once, "once", false, "print one snapshot and exit")
+	cmd.Flags().BoolVar(&plain, "plain", false, "append each refresh instead of redrawing the screen")
 	return cmd
 }
 
@@ -67,8 +65,8 @@ func isTerminal(w io.Writer) bool {
 	return err == nil
 }
 
-// size is that of a terminal; a usual one if it does not tell.
-func size(w io.Writer) (columns, lines int) {
+// terminalSize returns the size of the terminal, or a default if it cannot be determined.
+func terminalSize(w io.Writer) (columns, lines int) {
 	if f, ok := w.(*os.File); ok {
 		if s, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil && s.Col > 0 && s.Row > 0 {
 			return int(s.Col), int(s.Row)
@@ -77,16 +75,16 @@ func size(w io.Writer) (columns, lines int) {
 	return 120, 40
 }
 
-// top is one run of the command.
-type top struct {
-	*commands
+// topRunner holds the state of `pelorus top`.
+type topRunner struct {
+	*opsCommands
 	scope *orchv1.Scope
-	last  *snapshot
+	last  *topSnapshot
 }
 
-// once prints one look: with --json what control says, as one document.
-func (t *top) once(ctx context.Context) error {
-	s, err := t.look(ctx)
+// once prints a single snapshot. With --json it prints the API responses as one document.
+func (t *topRunner) once(ctx context.Context) error {
+	s, err := t.poll(ctx)
 	if err != nil {
 		return err
 	}
@@ -101,8 +99,8 @@ func (t *top) once(ctx context.Context) error {
 	return t.PrintJSON(doc)
 }
 
-// run looks until ctx ends. That control does not answer is shown, and it is asked again.
-func (t *top) run(ctx context.Context, interval time.Duration, screen bool) error {
+// run refreshes the display until ctx is canceled. If a poll fails, it shows the error and keeps polling.
+func (t *topRunner) run(ctx context.Context, interval time.Duration, screen bool) error {
 	if screen {
 		fmt.Fprint(t.Out, enterScreen)
 		defer fmt.Fprint(t.Out, leaveScreen)
@@ -110,9 +108,9 @@ func (t *top) run(ctx context.Context, interval time.Duration, screen bool) erro
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
-		s, err := t.look(ctx)
+		s, err := t.poll(ctx)
 		if ctx.Err() != nil {
-			return nil // a person has seen enough
+			return nil // interrupted by the user
 		}
 		if err := t.show(s, err, screen); err != nil {
 			return err
@@ -128,14 +126,14 @@ func (t *top) run(ctx context.Context, interval time.Duration, screen bool) erro
 	}
 }
 
-// show draws a look, or that there is none, beside the last one.
-func (t *top) show(s *snapshot, failure error, screen bool) error {
+// show draws a snapshot. If the poll failed, it draws the error and, in full-screen mode, the last snapshot.
+func (t *topRunner) show(s *topSnapshot, failure error, screen bool) error {
 	var lines []string
 	switch {
 	case failure != nil && t.last != nil && screen:
-		lines = append([]string{console.Message(failure) + "; this is how it was at " + t.last.at.UTC().Format(time.TimeOnly)}, t.last.lines(nil)...)
+		lines = append([]string{console.FormatError(failure) + "; showing data from " + t.last.at.UTC().Format(time.TimeOnly)}, t.last.lines(nil)...)
 	case failure != nil:
-		lines = []string{console.Message(failure)}
+		lines = []string{console.FormatError(failure)}
 	default:
 		lines = s.lines(t.last)
 	}
@@ -143,25 +141,25 @@ func (t *top) show(s *snapshot, failure error, screen bool) error {
 		_, err := fmt.Fprintln(t.Out, strings.Join(lines, "\n")+"\n")
 		return err
 	}
-	columns, rows := size(t.Out)
+	columns, rows := terminalSize(t.Out)
 	if len(lines) > rows {
-		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", console.Counted(len(lines)-rows+1, "line")))
+		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", console.Pluralize(len(lines)-rows+1, "line")))
 	}
 	var b strings.Builder
-	b.WriteString(home)
+	b.WriteString(cursorHome)
 	for i, l := range lines {
 		if i > 0 {
 			b.WriteString("\r\n")
 		}
-		b.WriteString(cut(l, columns) + eraseLine)
+		b.WriteString(truncateLine(l, columns) + eraseLine)
 	}
-	b.WriteString(eraseUp)
+	b.WriteString(eraseBelow)
 	_, err := io.WriteString(t.Out, b.String())
 	return err
 }
 
-// cut shortens a line to a number of characters.
-func cut(line string, columns int) string {
+// truncateLine shortens a line to the given number of characters.
+func truncateLine(line string, columns int) string {
 	n := 0
 	for i := range line {
 		if n == columns {
@@ -172,16 +170,16 @@ func cut(line string, columns int) string {
 	return line
 }
 
-// look asks control for all that is shown. The status must be there; what else an older control node does not know is left out.
-func (t *top) look(ctx context.Context) (*snapshot, error) {
+// poll fetches a snapshot from the control node. Only the status is required; an older control node may not provide the rest.
+func (t *topRunner) poll(ctx context.Context) (*topSnapshot, error) {
 	c := t.Control()
-	s := &snapshot{scope: t.scope, at: time.Now()}
+	s := &topSnapshot{scope: t.scope, at: time.Now()}
 	var err error
 	if s.status, err = console.Call(ctx, t.Console, c.Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: t.scope.Keyspace}); err != nil {
 		return nil, err
 	}
 	var errs [3]error
-	var wg sync.WaitGroup // at once: without a quorum each takes as long as control has patience
+	var wg sync.WaitGroup // in parallel: without etcd quorum, each call times out
 	wg.Go(func() {
 		s.findings, errs[0] = console.Call(ctx, t.Console, c.Orchestrator.ListFindings, &controlv1.ListFindingsRequest{Keyspace: t.scope.Keyspace, Shard: t.scope.Shard})
 	})
@@ -192,8 +190,8 @@ func (t *top) look(ctx context.Context) (*snapshot, error) {
 		s.workflows, errs[2] = console.Call(ctx, t.Console, c.Workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Keyspace: t.scope.Keyspace})
 	})
 	wg.Wait()
-	if err := cmp.Or(errs[:]...); err != nil { // one line: they have one cause
-		s.missing = console.Message(err)
+	if err := cmp.Or(errs[:]...); err != nil { // the errors share one cause
+		s.missing = console.FormatError(err)
 	}
 	return s, nil
 }

@@ -28,7 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// statusAt is a shard at a moment: its primary has committed n transactions. Of one replica the lag is known, of the other not.
+// statusAt returns the status of two shards. The first has a primary at the given GTID position and replicas with known lag. The second has one replica with unknown lag.
 func statusAt(at time.Time, flavor, executed string) *controlv1.GetStatusResponse {
 	tablet := func(alias string, typ topov1.TabletType, st *tabletv1.FullStatus) *controlv1.TabletStatus {
 		st.TakenAt = timestamppb.New(at)
@@ -50,54 +50,54 @@ func statusAt(at time.Time, flavor, executed string) *controlv1.GetStatusRespons
 	}}}}
 }
 
-func shot(at time.Time, flavor, executed string) *snapshot {
-	modes, windows := policyFor()
+func sampleSnapshot(at time.Time, flavor, executed string) *topSnapshot {
+	modes, windows := samplePolicy()
 	f := new(fakeOrchestrator)
 	findings, _ := f.ListFindings(context.Background(), connect.NewRequest(&controlv1.ListFindingsRequest{}))
-	w := record(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
+	w := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
 	w.CreatedAt, w.WaitingFor = timestamppb.New(at.Add(-90*time.Second)), proto.String("the disk is full")
-	return &snapshot{
+	return &topSnapshot{
 		scope: new(orchv1.Scope), at: at, status: statusAt(at, flavor, executed), findings: findings.Msg, policy: &controlv1.GetPolicyResponse{Modes: modes, Windows: windows},
 		workflows: &controlv1.ListWorkflowsResponse{Workflows: []*workflowv1.Workflow{w}},
 	}
 }
 
 func TestTopView(t *testing.T) {
-	before := shot(noon, "mariadb", "0-1-1000")
-	got := strings.Join(shot(noon.Add(2*time.Second), "mariadb", "0-1-1300,1-1-100").lines(before), "\n")
-	want := `pelorus 2026-11-21 12:00:02 2 shards 1 degraded 1 unknown as c1 sees it
+	before := sampleSnapshot(noon, "mariadb", "0-1-1000")
+	got := strings.Join(sampleSnapshot(noon.Add(2*time.Second), "mariadb", "0-1-1300,1-1-100").lines(before), "\n")
+	want := `pelorus 2026-11-21 12:00:02 2 shards 1 degraded 1 unknown (as seen by c1)
 observe mode: shop (by ann)
 freeze: shop until 2026-11-21T13:00:00Z (ann: new disks)
 
-SHARD HEALTH PRIMARY TERM REPLICAS LAG COMMITS/S THREADS FINDINGS UNDER WAY
+SHARD HEALTH PRIMARY TERM REPLICAS LAG COMMITS/S THREADS FINDINGS RECOVERY
 shop/-80 degraded zone1-101 7 2/2 2.0s 200 3 2 + 1 unclear shop.set-type-1
 shop/80- unknown - 0 1/1 unknown - unknown 0 -
 
-SHARD TABLET FINDING MEANS NEXT
+SHARD TABLET FINDING DESCRIPTION NEXT
 shop/-80 - primary_server_dead the primary's server is dead, its agent says so something comes first
 shop/-80 zone1-103 type_mismatch its type is another shard shop/-80 is frozen
 
-WORKFLOW KIND STATE FOR REASON
-shop.move reshard waiting for a person 1m30s the disk is full`
+WORKFLOW KIND STATE AGE REASON
+shop.move reshard waiting for an operator 1m30s the disk is full`
 	if d := cmp.Diff(want, squeeze(got)); d != "" {
 		t.Error(d)
 	}
 	uuid := "3e11fa47-71ca-11e1-9e33-c80aa9429562:"
-	if got := shot(noon.Add(time.Second), "mysql", uuid+"1-150").lines(shot(noon, "mysql", uuid+"1-100")); !strings.Contains(strings.Join(got, "\n"), " 50 ") {
+	if got := sampleSnapshot(noon.Add(time.Second), "mysql", uuid+"1-150").lines(sampleSnapshot(noon, "mysql", uuid+"1-100")); !strings.Contains(strings.Join(got, "\n"), " 50 ") {
 		t.Errorf("rate of MySQL:\n%s", strings.Join(got, "\n"))
 	}
-	older := shot(noon, "mariadb", "0-1-1000")
+	older := sampleSnapshot(noon, "mariadb", "0-1-1000")
 	older.findings, older.policy, older.workflows, older.missing = nil, nil, nil, "unimplemented"
 	if got := strings.Join(older.lines(nil), "\n"); !strings.Contains(got, "unimplemented") || !strings.Contains(squeeze(got), "3 unknown unknown") {
-		t.Errorf("of an older control node:\n%s", got)
+		t.Errorf("output with an older control node:\n%s", got)
 	}
 }
 
-// TestTopScreen draws looks on a terminal that is too small, and what is shown when control is away.
+// TestTopScreen checks truncation on a small terminal and the display when the control node is unreachable.
 func TestTopScreen(t *testing.T) {
 	var out bytes.Buffer
-	top := &top{commands: &commands{&console.Console{Out: &out}}, last: shot(noon, "mariadb", "0-1-1")}
-	long := shot(noon, "mariadb", "0-1-1")
+	top := &topRunner{opsCommands: &opsCommands{&console.Console{Out: &out}}, last: sampleSnapshot(noon, "mariadb", "0-1-1")}
+	long := sampleSnapshot(noon, "mariadb", "0-1-1")
 	for i := range 60 {
 		w := proto.Clone(long.workflows.Workflows[0]).(*workflowv1.Workflow)
 		w.Id = proto.String(fmt.Sprintf("shop.w%d", i))
@@ -106,17 +106,17 @@ func TestTopScreen(t *testing.T) {
 	if err := top.show(long, nil, true); err != nil {
 		t.Fatal(err)
 	}
-	lines := strings.Split(strings.TrimPrefix(out.String(), home), "\r\n")
-	if len(lines) != 40 || !strings.HasPrefix(lines[39], "... and ") || !strings.HasSuffix(out.String(), eraseLine+eraseUp) {
+	lines := strings.Split(strings.TrimPrefix(out.String(), cursorHome), "\r\n")
+	if len(lines) != 40 || !strings.HasPrefix(lines[39], "... and ") || !strings.HasSuffix(out.String(), eraseLine+eraseBelow) {
 		t.Errorf("%d lines, the last %q", len(lines), lines[len(lines)-1])
 	}
 	for _, l := range lines {
-		if n := len([]rune(strings.TrimSuffix(strings.TrimSuffix(l, eraseUp), eraseLine))); n > 120 {
+		if n := len([]rune(strings.TrimSuffix(strings.TrimSuffix(l, eraseBelow), eraseLine))); n > 120 {
 			t.Errorf("%d characters in %q", n, l)
 		}
 	}
 	out.Reset()
-	if err := top.show(nil, errors.New("gone"), true); err != nil || !strings.Contains(out.String(), "pelorus: gone; this is how it was at 12:00:00") || !strings.Contains(out.String(), "zone1-101") {
+	if err := top.show(nil, errors.New("gone"), true); err != nil || !strings.Contains(out.String(), "pelorus: gone; showing data from 12:00:00") || !strings.Contains(out.String(), "zone1-101") {
 		t.Errorf("%v: %s", err, out.String())
 	}
 	out.Reset()
@@ -125,15 +125,15 @@ func TestTopScreen(t *testing.T) {
 	}
 }
 
-// fakeCluster counts how often it is asked, and commits a hundred transactions in between.
+// fakeCluster counts status calls and advances its GTID position by 100 transactions per call.
 type fakeCluster struct {
 	controlv1connect.UnimplementedClusterServiceHandler
-	asked atomic.Int64
+	calls atomic.Int64
 	after func(n int64)
 }
 
 func (f *fakeCluster) GetStatus(context.Context, *connect.Request[controlv1.GetStatusRequest]) (*connect.Response[controlv1.GetStatusResponse], error) {
-	n := f.asked.Add(1)
+	n := f.calls.Add(1)
 	if f.after != nil {
 		f.after(n)
 	}
@@ -151,25 +151,25 @@ func TestTopCommand(t *testing.T) {
 	defer srv.Close()
 	addr := strings.TrimPrefix(srv.URL, "http://")
 
-	code, out, errOut := run(ctx, t, addr, "top", "--once", "shop/-80")
+	code, out, errOut := runOps(ctx, t, addr, "top", "--once", "shop/-80")
 	if code != 0 || !strings.Contains(out, "shop/-80  degraded  zone1-101") || strings.Contains(out, "80-  unknown") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	code, out, _ = run(ctx, t, addr, "top", "--json")
+	code, out, _ = runOps(ctx, t, addr, "top", "--json")
 	var doc map[string]map[string]any
 	if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil || doc["status"]["keyspaces"] == nil || doc["findings"]["node"] != "c1" || doc["policy"]["windows"] == nil {
 		t.Errorf("exit code %d, %v\n%s", code, err, out)
 	}
 	cluster.after = func(n int64) {
 		if n == 5 {
-			cancel() // a person has seen enough
+			cancel() // simulate Ctrl-C
 		}
 	}
-	code, out, errOut = run(ctx, t, addr, "top", "--interval", "100ms")
+	code, out, errOut = runOps(ctx, t, addr, "top", "--interval", "100ms")
 	if code != 0 || strings.Count(out, "SHARD") != 4 || !strings.Contains(squeeze(out), "2.0s 100 3") || strings.Contains(out, "\x1b") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	if code, _, _ := run(t.Context(), t, addr, "top", "--interval", "1ms"); code != console.ExitUsage {
+	if code, _, _ := runOps(t.Context(), t, addr, "top", "--interval", "1ms"); code != console.ExitUsage {
 		t.Errorf("exit code %d of an interval that is too short", code)
 	}
 }

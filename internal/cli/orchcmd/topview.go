@@ -18,20 +18,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// snapshot is one look at the cluster.
-type snapshot struct {
+// topSnapshot is the result of one poll of the cluster.
+type topSnapshot struct {
 	scope     *orchv1.Scope
 	at        time.Time
 	status    *controlv1.GetStatusResponse
 	findings  *controlv1.ListFindingsResponse
 	policy    *controlv1.GetPolicyResponse
 	workflows *controlv1.ListWorkflowsResponse
-	// missing is why some of it is not known; empty if all is.
+	// missing explains why the snapshot is incomplete. It is empty for a complete snapshot.
 	missing string
 }
 
-// shards are those that are looked at, in the order of the status.
-func (s *snapshot) shards() []*controlv1.ShardStatus {
+// shards returns the shards in scope, in the order of the status response.
+func (s *topSnapshot) shards() []*controlv1.ShardStatus {
 	var out []*controlv1.ShardStatus
 	for _, k := range s.status.GetKeyspaces() {
 		for _, sh := range k.GetShards() {
@@ -43,58 +43,58 @@ func (s *snapshot) shards() []*controlv1.ShardStatus {
 	return out
 }
 
-// lines are the look for people. Rates are since the one before, which may be nil.
-func (s *snapshot) lines(before *snapshot) []string {
+// lines renders the snapshot. Rates are computed against before, which may be nil.
+func (s *topSnapshot) lines(before *topSnapshot) []string {
 	out := []string{s.headline()}
 	if s.missing != "" {
 		out = append(out, s.missing)
 	}
-	out = append(out, s.forbidden()...)
+	out = append(out, s.policyLines()...)
 	var rows [][]string
 	for _, sh := range s.shards() {
 		rows = append(rows, s.row(sh, before))
 	}
 	out = append(out, "")
-	out = append(out, table([]string{"SHARD", "HEALTH", "PRIMARY", "TERM", "REPLICAS", "LAG", "COMMITS/S", "THREADS", "FINDINGS", "UNDER WAY"}, rows)...)
-	out = append(out, s.certain()...)
-	return append(out, s.running()...)
+	out = append(out, tableLines([]string{"SHARD", "HEALTH", "PRIMARY", "TERM", "REPLICAS", "LAG", "COMMITS/S", "THREADS", "FINDINGS", "RECOVERY"}, rows)...)
+	out = append(out, s.findingLines()...)
+	return append(out, s.workflowLines()...)
 }
 
-func (s *snapshot) headline() string {
+func (s *topSnapshot) headline() string {
 	counts := map[controlv1.Health]int{}
 	shards := s.shards()
 	for _, sh := range shards {
 		counts[sh.GetHealth()]++
 	}
-	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), console.Counted(len(shards), "shard"))
+	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), console.Pluralize(len(shards), "shard"))
 	for _, h := range []controlv1.Health{controlv1.Health_HEALTH_OK, controlv1.Health_HEALTH_DEGRADED, controlv1.Health_HEALTH_DOWN, controlv1.Health_HEALTH_UNKNOWN} {
 		if counts[h] > 0 {
-			line += fmt.Sprintf("  %d %s", counts[h], console.HealthWord(h))
+			line += fmt.Sprintf("  %d %s", counts[h], console.FormatHealth(h))
 		}
 	}
 	if node := s.findings.GetNode(); node != "" {
-		line += "  as " + node + " sees it"
+		line += "  (as seen by " + node + ")"
 	}
 	return line
 }
 
-// forbidden says what people keep the orchestrator from.
-func (s *snapshot) forbidden() []string {
+// policyLines lists the observe modes and maintenance windows that restrict the orchestrator.
+func (s *topSnapshot) policyLines() []string {
 	var out []string
 	for _, m := range s.policy.GetModes() {
 		if m.GetObserve() {
-			out = append(out, fmt.Sprintf("observe mode: %s (by %s)", placeWord(m.GetScope()), m.GetBy()))
+			out = append(out, fmt.Sprintf("observe mode: %s (by %s)", formatScope(m.GetScope()), m.GetBy()))
 		}
 	}
 	for _, w := range s.policy.GetWindows() {
-		out = append(out, fmt.Sprintf("%s: %s until %s (%s: %s)", windowWord(w), placeWord(w.GetScope()), console.TimeCell(w.GetUntil()), w.GetOwner(), w.GetReason()))
+		out = append(out, fmt.Sprintf("%s: %s until %s (%s: %s)", windowKind(w), formatScope(w.GetScope()), console.FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()))
 	}
 	return out
 }
 
-func (s *snapshot) row(sh *controlv1.ShardStatus, before *snapshot) []string {
+func (s *topSnapshot) row(sh *controlv1.ShardStatus, before *topSnapshot) []string {
 	rec := sh.GetShard()
-	well, all := 0, 0
+	healthy, all := 0, 0
 	var primary *controlv1.TabletStatus
 	for _, t := range sh.GetTablets() {
 		if t.GetTablet().GetAlias() == rec.GetPrimary() {
@@ -103,23 +103,23 @@ func (s *snapshot) row(sh *controlv1.ShardStatus, before *snapshot) []string {
 		}
 		all++
 		if t.GetHealth() == controlv1.Health_HEALTH_OK {
-			well++
+			healthy++
 		}
 	}
 	threads := "unknown"
 	if v := primary.GetStatus().GetServer(); v != nil && v.ThreadsRunning != nil && !primary.GetStale() {
 		threads = fmt.Sprint(v.GetThreadsRunning())
 	}
-	found, underWay := s.found(sh)
+	found, inProgress := s.findingsSummary(sh)
 	return []string{
-		sh.GetKeyspace() + "/" + sh.GetName(), console.HealthWord(sh.GetHealth()), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), fmt.Sprintf("%d/%d", well, all),
-		largestLag(sh), rate(sh, primary, before), threads, found, underWay,
+		sh.GetKeyspace() + "/" + sh.GetName(), console.FormatHealth(sh.GetHealth()), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), fmt.Sprintf("%d/%d", healthy, all),
+		largestLag(sh), commitRate(sh, primary, before), threads, found, inProgress,
 	}
 }
 
-// largestLag is that of the replica that is farthest behind; unknown if one does not say.
+// largestLag formats the highest replica lag, or "unknown" if any replica's lag is unknown.
 func largestLag(sh *controlv1.ShardStatus) string {
-	var most time.Duration
+	var maxLag time.Duration
 	known, replicas := true, 0
 	for _, t := range sh.GetTablets() {
 		typ := t.GetTablet().GetType()
@@ -132,9 +132,9 @@ func largestLag(sh *controlv1.ShardStatus) string {
 		case t.GetStale() || lag == nil || lag.HeartbeatLag == nil && lag.SecondsBehind == nil:
 			known = false
 		case lag.HeartbeatLag != nil:
-			most = max(most, lag.GetHeartbeatLag().AsDuration())
+			maxLag = max(maxLag, lag.GetHeartbeatLag().AsDuration())
 		default:
-			most = max(most, time.Duration(lag.GetSecondsBehind())*time.Second)
+			maxLag = max(maxLag, time.Duration(lag.GetSecondsBehind())*time.Second)
 		}
 	}
 	switch {
@@ -143,11 +143,11 @@ func largestLag(sh *controlv1.ShardStatus) string {
 	case !known:
 		return "unknown"
 	}
-	return fmt.Sprintf("%.1fs", most.Seconds())
+	return fmt.Sprintf("%.1fs", maxLag.Seconds())
 }
 
-// rate is how many transactions the primary has committed in a second, by its positions at two looks under the same term.
-func rate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, before *snapshot) string {
+// commitRate formats the primary's commits per second, computed from its GTID positions in two snapshots of the same term.
+func commitRate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, before *topSnapshot) string {
 	if before == nil || primary.GetStale() {
 		return ""
 	}
@@ -159,8 +159,8 @@ func rate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, before *sn
 			if t.GetTablet().GetAlias() != primary.GetTablet().GetAlias() {
 				continue
 			}
-			from, ok := committed(t)
-			to, ok2 := committed(primary)
+			from, ok := transactionCount(t)
+			to, ok2 := transactionCount(primary)
 			took := primary.GetStatus().GetTakenAt().AsTime().Sub(t.GetStatus().GetTakenAt().AsTime())
 			if ok && ok2 && to >= from && took > 0 {
 				return fmt.Sprintf("%.0f", float64(to-from)/took.Seconds())
@@ -170,8 +170,8 @@ func rate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, before *sn
 	return ""
 }
 
-// committed counts the transactions in a server's position; false if it is not known.
-func committed(t *controlv1.TabletStatus) (uint64, bool) {
+// transactionCount returns the number of transactions in a server's GTID position, and whether it is known.
+func transactionCount(t *controlv1.TabletStatus) (uint64, bool) {
 	v := t.GetStatus().GetServer()
 	if v == nil || v.Executed == nil {
 		return 0, false
@@ -188,16 +188,16 @@ func committed(t *controlv1.TabletStatus) (uint64, bool) {
 	return n, err == nil
 }
 
-// found sums up what this node finds wrong with a shard, and what is under way there.
-func (s *snapshot) found(sh *controlv1.ShardStatus) (findings, underWay string) {
+// findingsSummary returns a shard's finding counts and its running recovery, as seen by the control node.
+func (s *topSnapshot) findingsSummary(sh *controlv1.ShardStatus) (findings, inProgress string) {
 	if s.findings == nil {
 		return "unknown", "unknown"
 	}
 	for _, f := range s.findings.GetShards() {
 		if f.GetKeyspace() == sh.GetKeyspace() && f.GetShard() == sh.GetName() {
-			certain := slices.DeleteFunc(slices.Clone(f.GetFindings()), func(f *controlv1.ShardFinding) bool { return f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR })
-			findings = fmt.Sprint(len(certain))
-			if unclear := len(f.GetFindings()) - len(certain); unclear > 0 {
+			confirmed := slices.DeleteFunc(slices.Clone(f.GetFindings()), func(f *controlv1.ShardFinding) bool { return f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR })
+			findings = fmt.Sprint(len(confirmed))
+			if unclear := len(f.GetFindings()) - len(confirmed); unclear > 0 {
 				findings += fmt.Sprintf(" + %d unclear", unclear)
 			}
 			return findings, f.GetRunning()
@@ -206,8 +206,8 @@ func (s *snapshot) found(sh *controlv1.ShardStatus) (findings, underWay string) 
 	return "unknown", "unknown"
 }
 
-// certain lists what is certainly wrong.
-func (s *snapshot) certain() []string {
+// findingLines renders the confirmed findings.
+func (s *topSnapshot) findingLines() []string {
 	var rows [][]string
 	for _, sh := range s.findings.GetShards() {
 		for _, f := range sh.GetFindings() {
@@ -216,7 +216,7 @@ func (s *snapshot) certain() []string {
 			}
 			next := f.GetRuling()
 			if f.GetBegins() {
-				next = f.GetCure() + " begins"
+				next = f.GetCure() + " is starting"
 			}
 			rows = append(rows, []string{sh.GetKeyspace() + "/" + sh.GetShard(), f.GetTablet(), f.GetCode(), f.GetSays(), next})
 		}
@@ -224,38 +224,38 @@ func (s *snapshot) certain() []string {
 	if len(rows) == 0 {
 		return nil
 	}
-	return append([]string{""}, table([]string{"SHARD", "TABLET", "FINDING", "MEANS", "NEXT"}, rows)...)
+	return append([]string{""}, tableLines([]string{"SHARD", "TABLET", "FINDING", "DESCRIPTION", "NEXT"}, rows)...)
 }
 
-// running lists the workflows that are not over.
-func (s *snapshot) running() []string {
+// workflowLines renders the unfinished workflows.
+func (s *topSnapshot) workflowLines() []string {
 	var rows [][]string
 	for _, w := range s.workflows.GetWorkflows() {
 		rows = append(rows, []string{
-			w.GetId(), w.GetKind(), workflow.StateWord(w.GetState()), s.at.Sub(w.GetCreatedAt().AsTime()).Round(time.Second).String(), reason(w),
+			w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), s.at.Sub(w.GetCreatedAt().AsTime()).Round(time.Second).String(), workflowReason(w),
 		})
 	}
 	if len(rows) == 0 {
 		return nil
 	}
-	return append([]string{""}, table([]string{"WORKFLOW", "KIND", "STATE", "FOR", "REASON"}, rows)...)
+	return append([]string{""}, tableLines([]string{"WORKFLOW", "KIND", "STATE", "AGE", "REASON"}, rows)...)
 }
 
-// table lays rows out in columns, each line one string.
-func table(head []string, rows [][]string) []string {
+// tableLines formats rows in aligned columns and returns the lines.
+func tableLines(head []string, rows [][]string) []string {
 	var b bytes.Buffer
-	_ = (&console.Console{Out: &b}).Table(head, rows) // a buffer takes everything
+	_ = (&console.Console{Out: &b}).Table(head, rows) // writes to a buffer cannot fail
 	return strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 }
 
-// document is all that control said, for --json; what it did not say is left out.
-func (s *snapshot) document() (map[string]json.RawMessage, error) {
+// document returns the API responses for --json. Missing responses are omitted.
+func (s *topSnapshot) document() (map[string]json.RawMessage, error) {
 	out := map[string]json.RawMessage{}
 	for name, m := range map[string]proto.Message{"status": s.status, "findings": s.findings, "policy": s.policy, "workflows": s.workflows} {
 		if !m.ProtoReflect().IsValid() {
 			continue
 		}
-		b, err := console.JSON(m)
+		b, err := console.ProtoJSON(m)
 		if err != nil {
 			return nil, err
 		}

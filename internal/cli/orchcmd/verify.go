@@ -17,23 +17,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *commands) verifyCommand() *cobra.Command {
+func (a *opsCommands) verifyCommand() *cobra.Command {
 	var tables []string
 	var wait bool
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use: "verify KEYSPACE[/SHARD]|KEYSPACE.NAME", Short: "Compare the replicas' tables with their primary's, and see whether rows are on the right shard", GroupID: console.GroupCluster,
-		Args: console.ExactArgs("KEYSPACE[/SHARD]"),
-		Long: "Compare the replicas' tables with their primary's, and see whether rows are on the right shard.\n\nNothing is stopped or changed: the servers compute digests of " +
-			"parts of the tables, and rows are looked at\nwhere these differ. Returns at once; the workflow goes on, also when a control node dies. docs/verify.md says more.\n\n" +
-			"With the name of a workflow that moves rows it compares both sides of that, like `pelorus reshard verify`.",
+		Use: "verify KEYSPACE[/SHARD]|KEYSPACE.NAME", Short: "Check that replicas match their primary and rows are on the correct shard",
+		Example: "  pelorus verify commerce --wait",
+		GroupID: console.GroupCluster,
+		Args:    console.ExactArgs("KEYSPACE[/SHARD]"),
+		Long:    "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs online and changes no data. The servers checksum each table in chunks,\nand rows are compared only where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. See docs/verify.md for details.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], ".") {
-				return a.verifyMoved(cmd, args[0], wish{wait: wait}, every)
+				return a.verifyMigration(cmd, args[0], operationFlags{wait: wait}, every)
 			}
-			keyspace, shard, one := strings.Cut(args[0], "/")
-			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(console.User())}
-			if one {
+			keyspace, shard, hasShard := strings.Cut(args[0], "/")
+			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(console.CurrentUser())}
+			if hasShard {
 				req.Shard = &shard
 			}
 			if every > 0 {
@@ -44,7 +44,7 @@ func (a *commands) verifyCommand() *cobra.Command {
 				return err
 			}
 			if !wait {
-				return a.Done(res, "workflow %s compares; `pelorus workflow show %[1]s --wait` follows it", res.GetWorkflow().GetId())
+				return a.PrintOutcome(res, "verification workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
 			}
 			w, err := a.follow(cmd, res.GetWorkflow())
 			if err != nil {
@@ -54,14 +54,14 @@ func (a *commands) verifyCommand() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringSliceVar(&tables, "tables", nil, "only these")
-	cmd.Flags().BoolVar(&wait, "wait", false, "until all is compared; the exit status says whether rows differ")
-	cmd.Flags().DurationVar(&every, "every", 0, "compare all again after this time, until something is wrong or the workflow is cancelled")
+	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to check (default: all)")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the check has finished, and exit with a nonzero code if rows differ")
+	cmd.Flags().DurationVar(&every, "every", 0, "repeat the check after this interval until it finds a problem or the workflow is canceled")
 	return cmd
 }
 
-// printVerified prints what came of a comparison. Rows that differ are an error, and so is a comparison that did not end.
-func (a *commands) printVerified(w *workflowv1.Workflow) error {
+// printVerified prints the result of a verification. It returns an error if rows differ or the verification is incomplete.
+func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
 	var err error
 	if a.JSON {
 		err = a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
@@ -69,44 +69,45 @@ func (a *commands) printVerified(w *workflowv1.Workflow) error {
 		err = a.printEvidence(w.GetEvidence())
 	}
 	if w.GetState() != workflowv1.State_STATE_DONE {
-		return errors.Join(err, fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateWord(w.GetState()), reason(w)))
+		return errors.Join(err, fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(w.GetState()), workflowReason(w)))
 	}
 	facts := workflow.Facts(w.GetFacts())
 	if n, _ := facts.Number(verify.FactWrong); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%d rows are not as they should be", n))
+		err = errors.Join(err, fmt.Errorf("%d rows differ or are misplaced", n))
 	}
 	if n, _ := facts.Number(verify.FactSkipped); n > 0 {
 		err = errors.Join(err, fmt.Errorf("%d tablets or tables could not be compared", n))
 	}
-	if n, _ := facts.Number(verify.FactRestless); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%d rows changed too fast to be compared: verify again, when less is written if need be", n))
+	if n, _ := facts.Number(verify.FactUnverified); n > 0 {
+		err = errors.Join(err, fmt.Errorf("%d rows changed too fast to be compared; verify again, if necessary under a lower write load", n))
 	}
 	return err
 }
 
-func (a *commands) backfillCommand() *cobra.Command {
-	var want wish
+func (a *opsCommands) backfillCommand() *cobra.Command {
+	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "backfill KEYSPACE.VINDEX", Short: "Fill the table of a new lookup vindex with the rows that are there, and let it be used", GroupID: console.GroupCluster, Args: console.ExactArgs("KEYSPACE.VINDEX"),
-		Long: "Fill the table of a new lookup vindex with the rows that are there, and let it be used.\n\nThe vindex must be in the vschema with an owner and the parameter write_only: then gateways keep its table up\n" +
-			"to date from there on, and this adds what was there before, while applications go on. At the end write_only is taken\nout of the vschema.",
+		Use: "backfill KEYSPACE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
+		Example: "  pelorus backfill commerce.customer_email --wait",
+		GroupID: console.GroupCluster, Args: console.ExactArgs("KEYSPACE.VINDEX"),
+		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for new writes. This command then adds the\nexisting rows while the application keeps running. When it finishes, it removes\nwrite_only from the vschema.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, vindex, ok := strings.Cut(args[0], ".")
 			if !ok {
-				return console.Usagef("name the vindex as KEYSPACE.VINDEX")
+				return console.Usagef("specify the vindex as KEYSPACE.VINDEX")
 			}
-			req := &controlv1.BackfillLookupRequest{Keyspace: &keyspace, Vindex: &vindex, DryRun: &want.dryRun, By: proto.String(console.User())}
+			req := &controlv1.BackfillLookupRequest{Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser())}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.BackfillLookup, req)
 			if err != nil {
 				return err
 			}
-			if !want.wait && !want.dryRun {
-				return a.Done(res, "workflow %s fills the table; `pelorus workflow show %[1]s --wait` follows it", res.GetWorkflow().GetId())
+			if !opts.wait && !opts.dryRun {
+				return a.PrintOutcome(res, "backfill workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
 			}
-			return a.recorded(cmd, want, res, res.GetWorkflow(), res.GetSteps(), "fills the table")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is populating the lookup table")
 		},
 	}
 	a.JSONFlag(cmd)
-	want.flags(cmd, "until the vindex is used")
+	opts.register(cmd, "wait until the vindex is enabled")
 	return cmd
 }

@@ -18,25 +18,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// pollWait is how long one call waits for a change of a workflow; pollPause is the pause after a call that failed.
+// longPollTimeout is how long one call waits for a workflow to change. pollRetryDelay is the delay after a failed call.
 const (
-	pollWait  = 20 * time.Second
-	pollPause = time.Second
+	longPollTimeout = 20 * time.Second
+	pollRetryDelay  = time.Second
 )
 
-func (a *commands) workflowCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "workflow", Short: "Operations of several steps, under way and over", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+func (a *opsCommands) workflowCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: console.GroupCluster, RunE: console.HelpOnly}
 	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(), a.workflowDoctor())
 	return cmd
 }
 
-func (a *commands) workflowList() *cobra.Command {
+func (a *opsCommands) workflowList() *cobra.Command {
 	var keyspace, kind string
 	var all bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the workflows, those that began last first", Args: console.NoArgs,
+		Use: "list", Short: "List workflows, newest first", Args: console.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req := &controlv1.ListWorkflowsRequest{Keyspace: console.Given(cmd, "keyspace", keyspace), Kind: console.Given(cmd, "kind", kind), Finished: &all}
+			req := &controlv1.ListWorkflowsRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace), Kind: console.FlagIfSet(cmd, "kind", kind), Finished: &all}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Workflows.ListWorkflows, req)
 			if err != nil {
 				return err
@@ -47,21 +47,21 @@ func (a *commands) workflowList() *cobra.Command {
 			var rows [][]string
 			for _, w := range res.GetWorkflows() {
 				rows = append(rows, []string{
-					w.GetId(), w.GetKind(), workflow.StateWord(w.GetState()), w.GetStage(), w.GetOperation().GetName(), console.TimeCell(w.GetCreatedAt()), reason(w),
+					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(), console.FormatTime(w.GetCreatedAt()), workflowReason(w),
 				})
 			}
 			return a.Table([]string{"WORKFLOW", "KIND", "STATE", "STAGE", "OPERATION", "CREATED", "REASON"}, rows)
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&keyspace, "keyspace", "", "only of this keyspace")
-	cmd.Flags().StringVar(&kind, "kind", "", "only of this kind, such as planned_reparent")
-	cmd.Flags().BoolVar(&all, "all", false, "those that are over, too")
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the workflows of this keyspace")
+	cmd.Flags().StringVar(&kind, "kind", "", "list only workflows of this kind, such as planned_reparent")
+	cmd.Flags().BoolVar(&all, "all", false, "include finished workflows")
 	return cmd
 }
 
-// reason is why a workflow is in its state, if that is not what it was meant for.
-func reason(w *workflowv1.Workflow) string {
+// workflowReason returns the reason why a workflow is waiting, was declined or has failed.
+func workflowReason(w *workflowv1.Workflow) string {
 	switch {
 	case w.GetWaitingFor() != "":
 		return w.GetWaitingFor()
@@ -71,10 +71,10 @@ func reason(w *workflowv1.Workflow) string {
 	return w.GetOperation().GetError()
 }
 
-func (a *commands) workflowShow() *cobra.Command {
+func (a *opsCommands) workflowShow() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a workflow with its steps and its evidence", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence", Args: console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &args[0]})
 			if err != nil {
@@ -93,32 +93,36 @@ func (a *commands) workflowShow() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "until nothing is left to do")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
 	return cmd
 }
 
-func (a *commands) workflowPause() *cobra.Command {
+func (a *opsCommands) workflowPause() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "pause KEYSPACE.NAME", Short: "Begin no further step of a workflow, once nothing is held up", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "pause KEYSPACE.NAME", Short: "Pause a workflow at its next safe point",
+		Example: "  pelorus workflow pause commerce.split",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
 			if res.GetWorkflow().GetState() == workflowv1.State_STATE_PAUSED {
-				return a.Done(res, "workflow %s is paused; it goes on with `pelorus workflow resume %s`", args[0], args[0])
+				return a.PrintOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`", args[0], args[0])
 			}
-			return a.Done(res, "workflow %s pauses as soon as nothing is held up", args[0])
+			return a.PrintOutcome(res, "workflow %s will pause at its next safe point", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
 	return cmd
 }
 
-func (a *commands) workflowResume() *cobra.Command {
+func (a *opsCommands) workflowResume() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "resume KEYSPACE.NAME", Short: "Let a workflow go on that is paused, waits for a person or waits for its next attempt", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "resume KEYSPACE.NAME", Short: "Resume a paused or waiting workflow, or retry its current step now",
+		Example: "  pelorus workflow resume commerce.split",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: &args[0]})
 			if err != nil {
@@ -127,20 +131,22 @@ func (a *commands) workflowResume() *cobra.Command {
 			if wait {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), false)
 			}
-			return a.Done(res, "workflow %s goes on", args[0])
+			return a.PrintOutcome(res, "workflow %s resumed", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "until nothing is left to do")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
 	return cmd
 }
 
-func (a *commands) workflowCancel() *cobra.Command {
+func (a *opsCommands) workflowCancel() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "cancel KEYSPACE.NAME", Short: "Take back everything that a workflow did", Args: console.ExactArgs("KEYSPACE.NAME"),
+		Use: "cancel KEYSPACE.NAME", Short: "Cancel a workflow and roll back its changes",
+		Example: "  pelorus workflow cancel commerce.split --wait",
+		Args:    console.ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			by := console.User()
+			by := console.CurrentUser()
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
 			if err != nil {
 				return err
@@ -149,27 +155,27 @@ func (a *commands) workflowCancel() *cobra.Command {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
 			}
 			if workflow.Final(res.GetWorkflow().GetState()) {
-				return a.Done(res, "workflow %s is %s", args[0], workflow.StateWord(res.GetWorkflow().GetState()))
+				return a.PrintOutcome(res, "workflow %s is %s", args[0], workflow.StateName(res.GetWorkflow().GetState()))
 			}
-			return a.Done(res, "workflow %s is being taken back; `pelorus workflow show %s --wait` follows it", args[0], args[0])
+			return a.PrintOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`", args[0], args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&wait, "wait", false, "until everything is taken back")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the rollback has finished")
 	return cmd
 }
 
-// waitAndPrint follows a workflow until nothing is left to do. It is an error if that is not what was wanted.
-func (a *commands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
+// waitAndPrint is like followAndPrint but returns an error if the requested operation did not succeed.
+func (a *opsCommands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
 	w, err := a.followAndPrint(cmd, w)
 	if err != nil {
 		return err
 	}
-	return unwanted(w, cancel)
+	return outcomeError(w, cancel)
 }
 
-// followAndPrint follows a workflow until nothing is left to do, prints it and returns it.
-func (a *commands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+// followAndPrint waits until the workflow has no runnable step, then prints and returns it.
+func (a *opsCommands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	w, err := a.follow(cmd, w)
 	if err != nil {
 		return nil, err
@@ -180,57 +186,56 @@ func (a *commands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*
 	return w, a.printWorkflow(w)
 }
 
-// unwanted is the error of a workflow that has come to another end than its operation, or cancel, was to have.
-func unwanted(w *workflowv1.Workflow, cancel bool) error {
+// outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set, did not succeed.
+func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 	switch s := w.GetState(); {
 	case s == workflowv1.State_STATE_WAITING, s == workflowv1.State_STATE_PAUSED:
-		return &console.CodedError{Code: console.ExitRefused, Err: fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateWord(s), reason(w))}
+		return &console.CodedError{Code: console.ExitRefused, Err: fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w))}
 	case !cancel && w.GetOperation().GetBack(), s == workflowv1.State_STATE_FAILED && !cancel:
-		return fmt.Errorf("workflow %s: %s was taken back: %s", w.GetId(), w.GetOperation().GetName(), reason(w))
+		return fmt.Errorf("workflow %s: %s was rolled back: %s", w.GetId(), w.GetOperation().GetName(), workflowReason(w))
 	}
 	return nil
 }
 
-// follow waits until nothing is left to do, and says on the error output what is done meanwhile. It ends when the command is
-// interrupted, or after --timeout if that was given; the workflow goes on all the same. A control node that goes away is waited for.
-func (a *commands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+// follow waits until the workflow has no runnable step and prints progress to stderr. It retries while the control node is unreachable. It returns early on an interrupt or after an explicit --timeout; the workflow continues in both cases.
+func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	ctx := cmd.Context()
 	if cmd.Flags().Changed("timeout") {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, a.Timeout)
 		defer cancel()
 	}
-	said := ""
+	lastLine := ""
 	for {
-		if line := progress(w); line != said {
-			said = line
+		if line := progressLine(w); line != lastLine {
+			lastLine = line
 			fmt.Fprintln(a.Err, line)
 		}
-		if workflow.Next(w).What == workflow.Nothing {
+		if workflow.Next(w).Type == workflow.Nothing {
 			return w, nil
 		}
-		req := &controlv1.GetWorkflowRequest{Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(pollWait)}
+		req := &controlv1.GetWorkflowRequest{Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout)}
 		res, err := console.Call(ctx, a.Console, a.Control().Workflows.GetWorkflow, req)
 		switch {
 		case ctx.Err() != nil:
-			return w, fmt.Errorf("workflow %s goes on without being waited for: %w", w.GetId(), errors.Join(ctx.Err(), err))
+			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", w.GetId(), errors.Join(ctx.Err(), err))
 		case err == nil:
 			w = res.GetWorkflow()
 			continue
 		}
-		fmt.Fprintln(a.Err, console.Message(err))
+		fmt.Fprintln(a.Err, console.FormatError(err))
 		select {
 		case <-ctx.Done():
-		case <-time.After(pollPause):
+		case <-time.After(pollRetryDelay):
 		}
 	}
 }
 
-// progress is a workflow's state and step in one line.
-func progress(w *workflowv1.Workflow) string {
+// progressLine formats a workflow's state and current step as one line.
+func progressLine(w *workflowv1.Workflow) string {
 	next, steps := workflow.Next(w), w.GetOperation().GetSteps()
-	line := w.GetId() + ": " + workflow.StateWord(w.GetState())
-	if next.What != workflow.ToPerform || next.Run.Step >= len(steps) {
+	line := w.GetId() + ": " + workflow.StateName(w.GetState())
+	if next.Type != workflow.ToPerform || next.Run.Step >= len(steps) {
 		return line
 	}
 	s := steps[next.Run.Step]
@@ -244,22 +249,22 @@ func progress(w *workflowv1.Workflow) string {
 	return line
 }
 
-// printWorkflow prints a workflow for a person.
-func (a *commands) printWorkflow(w *workflowv1.Workflow) error {
+// printWorkflow prints a workflow in human-readable form.
+func (a *opsCommands) printWorkflow(w *workflowv1.Workflow) error {
 	op := w.GetOperation()
-	a.line("workflow", w.GetId())
-	a.line("kind", w.GetKind())
-	a.line("title", w.GetTitle())
-	a.line("state", workflow.StateWord(w.GetState()))
-	a.line("stage", w.GetStage())
-	a.line("operation", op.GetName())
-	a.line("reason", reason(w))
-	a.line("claims", strings.Join(w.GetClaims(), ", "))
-	a.line("owner", w.GetOwner().GetName())
-	a.line("created", joined(console.TimeCell(w.GetCreatedAt()), w.GetCreatedBy()))
-	a.line("updated", console.TimeCell(w.GetUpdatedAt()))
-	if step, why, past := workflow.PastReturn(w); past && !workflow.Final(w.GetState()) {
-		a.line("no return", fmt.Sprintf("%s: %s", step, why))
+	a.printField("workflow", w.GetId())
+	a.printField("kind", w.GetKind())
+	a.printField("title", w.GetTitle())
+	a.printField("state", workflow.StateName(w.GetState()))
+	a.printField("stage", w.GetStage())
+	a.printField("operation", op.GetName())
+	a.printField("reason", workflowReason(w))
+	a.printField("claims", strings.Join(w.GetClaims(), ", "))
+	a.printField("owner", w.GetOwner().GetName())
+	a.printField("created", timeAndActor(console.FormatTime(w.GetCreatedAt()), w.GetCreatedBy()))
+	a.printField("updated", console.FormatTime(w.GetUpdatedAt()))
+	if step, why, past := workflow.PastPointOfNoReturn(w); past && !workflow.Final(w.GetState()) {
+		a.printField("no rollback", fmt.Sprintf("%s: %s", step, why))
 	}
 	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
 		fmt.Fprintln(a.Out)
@@ -270,14 +275,14 @@ func (a *commands) printWorkflow(w *workflowv1.Workflow) error {
 	return a.printEvidence(w.GetEvidence())
 }
 
-func joined(when, by string) string {
+func timeAndActor(when, by string) string {
 	if by == "" {
 		return when
 	}
 	return when + " by " + by
 }
 
-// stepRows are the steps, each followed by what it did to single targets.
+// stepRows returns one table row per step, each followed by rows for its per-target results.
 func stepRows(steps []*workflowv1.Step) [][]string {
 	var rows [][]string
 	for _, s := range steps {
@@ -286,24 +291,24 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 			failure = s.GetLastError()
 		}
 		rows = append(rows, []string{
-			s.GetName(), console.EnumWord(s.GetState().String(), "STEP_STATE_"), strconv.FormatUint(uint64(s.GetAttempts()), 10), console.TookCell(s.GetTook()), s.GetChanges(), failure,
+			s.GetName(), console.FormatEnum(s.GetState().String(), "STEP_STATE_"), strconv.FormatUint(uint64(s.GetAttempts()), 10), console.FormatDuration(s.GetTook()), s.GetChanges(), failure,
 		})
 		for _, p := range s.GetParts() {
-			rows = append(rows, []string{"  " + p.GetTarget(), "", "", console.TookCell(p.GetTook()), p.GetDetail(), p.GetError()})
+			rows = append(rows, []string{"  " + p.GetTarget(), "", "", console.FormatDuration(p.GetTook()), p.GetDetail(), p.GetError()})
 		}
 	}
 	return rows
 }
 
-// printEvidence prints what a recovery was decided by.
-func (a *commands) printEvidence(e *workflowv1.Evidence) error {
+// printEvidence prints the evidence on which a recovery decision was based.
+func (a *opsCommands) printEvidence(e *workflowv1.Evidence) error {
 	if e == nil {
 		return nil
 	}
 	fmt.Fprintf(a.Out, "\n%s of %s: %s\n", e.GetProblem(), e.GetScope(), e.GetDecision())
 	var rows [][]string
 	for _, o := range e.GetObservations() {
-		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), console.ClockCell(o.GetAt())})
+		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), console.FormatTimeOfDay(o.GetAt())})
 	}
 	for _, u := range e.GetUnknown() {
 		rows = append(rows, []string{u, "unknown", "", ""})
@@ -314,7 +319,7 @@ func (a *commands) printEvidence(e *workflowv1.Evidence) error {
 		}
 	}
 	for _, alt := range e.GetAlternatives() {
-		fmt.Fprintf(a.Out, "not %s: %s\n", alt.GetWhat(), alt.GetWhyNot())
+		fmt.Fprintf(a.Out, "rejected alternative: %s: %s\n", alt.GetWhat(), alt.GetWhyNot())
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
-// fakeWorkflows answers with one record after the other.
+// fakeWorkflows returns its records one after another.
 type fakeWorkflows struct {
 	controlv1connect.UnimplementedWorkflowServiceHandler
 	records []*workflowv1.Workflow
@@ -52,7 +52,7 @@ func (f *fakeWorkflows) ListWorkflows(context.Context, *connect.Request[controlv
 	return connect.NewResponse(&controlv1.ListWorkflowsResponse{Workflows: f.records}), nil
 }
 
-func record(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workflow {
+func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workflow {
 	at := timestamppb.New(time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC))
 	return &workflowv1.Workflow{
 		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: state.Enum(), CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String("ann"),
@@ -70,11 +70,11 @@ func record(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workf
 }
 
 func TestWorkflowCommands(t *testing.T) {
-	running := record(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
-	done := record(workflowv1.State_STATE_DONE, workflowv1.StepState_STEP_STATE_DONE)
-	waiting := record(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
-	waiting.WaitingFor = proto.String("the disk is full. Cure that, then resume")
-	cancelled := record(workflowv1.State_STATE_CANCELLED, workflowv1.StepState_STEP_STATE_PENDING)
+	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
+	done := sampleWorkflow(workflowv1.State_STATE_DONE, workflowv1.StepState_STEP_STATE_DONE)
+	waiting := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
+	waiting.WaitingFor = proto.String("the disk is full. Fix that, then resume")
+	cancelled := sampleWorkflow(workflowv1.State_STATE_CANCELLED, workflowv1.StepState_STEP_STATE_PENDING)
 	cancelled.Operation.Back = proto.Bool(true)
 	tests := []struct {
 		args    string
@@ -83,26 +83,26 @@ func TestWorkflowCommands(t *testing.T) {
 		out     []string // each must be in the output
 		err     string
 	}{
-		{"list", []*workflowv1.Workflow{running, waiting}, 0, []string{"WORKFLOW", "shop.move  reshard  running", "waiting for a person", "the disk is full"}, ""},
+		{"list", []*workflowv1.Workflow{running, waiting}, 0, []string{"WORKFLOW", "shop.move  reshard  running", "waiting for an operator", "the disk is full"}, ""},
 		{"show shop.move", []*workflowv1.Workflow{done}, 0, []string{
 			"state       done", "created     2026-11-21", "by ann", "copy         done   1         1.5s  tables on the targets", "  zone1-101  -      -         1s    create t",
-			"dead_primary of shop/-80: replaced", "receiver                   stopped  zone1-102  15:00:00.000", "zone1-103: never reported  unknown", "not waiting: both replicas agree",
+			"dead_primary of shop/-80: replaced", "receiver                   stopped  zone1-102  15:00:00.000", "zone1-103: never reported  unknown", "rejected alternative: waiting: both replicas agree",
 		}, ""},
 		{"show shop.move --wait", []*workflowv1.Workflow{running, nil, running, done}, 0, []string{"state       done"},
 			"shop.move: running, step 1 of 1, copy: tables on the targets\npelorus: gone for a moment\nshop.move: done\n"},
 		{"show shop.move --json", []*workflowv1.Workflow{done}, 0, []string{`"state": "STATE_DONE"`, `"created_by": "ann"`}, ""},
-		{"cancel shop.move", []*workflowv1.Workflow{running}, 0, []string{"is being taken back"}, ""},
+		{"cancel shop.move", []*workflowv1.Workflow{running}, 0, []string{"is rolling back"}, ""},
 		{"cancel shop.move", []*workflowv1.Workflow{cancelled}, 0, []string{"workflow shop.move is cancelled"}, ""},
 		{"cancel shop.move --wait", []*workflowv1.Workflow{running, cancelled}, 0, []string{"state       cancelled"}, "shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: cancelled\n"},
 		{"cancel shop.move --wait", []*workflowv1.Workflow{running, waiting}, console.ExitRefused, []string{"the disk is full"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for a person\npelorus: workflow shop.move is waiting for a person: the disk is full. Cure that, then resume\n"},
-		{"show", nil, console.ExitUsage, nil, "pelorus: pelorus workflow show needs KEYSPACE.NAME; see `pelorus workflow show --help`\n"},
+			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for an operator\npelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, then resume\n"},
+		{"show", nil, console.ExitUsage, nil, "pelorus: pelorus workflow show requires KEYSPACE.NAME; see `pelorus workflow show --help`\n"},
 	}
 	for _, tt := range tests {
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: tt.records}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := run(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), append([]string{"workflow"}, strings.Fields(tt.args)...)...)
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), append([]string{"workflow"}, strings.Fields(tt.args)...)...)
 		srv.Close()
 		if code != tt.code || errOut != tt.err {
 			t.Errorf("%s: exit code %d, want %d; error output:\n%s", tt.args, code, tt.code, errOut)

@@ -1,6 +1,3 @@
-// Package apierror gives errors of all kinds the codes of the API by which its clients act.
-//
-// It changes no text, and it does not know what was asked for.
 package apierror
 
 import (
@@ -15,13 +12,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Of gives an error the code by which clients act; its whole text stays.
-func Of(err error) error {
+// APIError attaches the API status code to err and keeps its full text.
+func APIError(err error) error {
 	var coded *connect.Error
 	if errors.As(err, &coded) && err == error(coded) {
 		return err
 	}
-	out := connect.NewError(Code(err), err)
+	out := connect.NewError(APICode(err), err)
 	if coded != nil {
 		for _, d := range coded.Details() {
 			out.AddDetail(d)
@@ -30,8 +27,8 @@ func Of(err error) error {
 	return out
 }
 
-// Code is the code of an error, Unknown if nobody gave it one.
-func Code(err error) connect.Code {
+// APICode returns the API status code for err, or CodeUnknown if it has none.
+func APICode(err error) connect.Code {
 	if e, ok := errcode.Of(err); ok {
 		if info, known := errcode.Lookup(e.Code()); known {
 			return connect.Code(info.RPC)

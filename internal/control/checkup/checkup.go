@@ -1,6 +1,6 @@
-// Package checkup judges keyspaces, shards and tablets as control sees them, for people: what is wrong, how bad it is, and what cures it.
+// Package doctor implements the checks of `pelorus doctor`. It examines the status of keyspaces, shards and tablets and reports each problem with a severity and a suggested fix. It also reports version skew, the next upgrade steps, and the analyses that lack facts from some agents.
 //
-// It asks nobody, and what the orchestrator would do it takes from the orchestrator.
+// The package does no I/O and is purely advisory. It does not influence the orchestrator and only relays the orchestrator's decisions.
 package checkup
 
 import (
@@ -18,29 +18,29 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Findings collects what the doctor sees.
+// Findings collects the results of the checks.
 type Findings struct {
 	List []*controlv1.Finding
 }
 
-// Add adds a finding. scope is what it is about, cure what a person can do.
-func (f *Findings) Add(severity controlv1.Severity, code, scope, message, cure string) {
+// Add adds a finding. scope names the affected object, and hint tells the operator what to do.
+func (f *Findings) Add(severity controlv1.Severity, code, scope, message, hint string) {
 	f.List = append(f.List, &controlv1.Finding{
-		Severity: severity.Enum(), Code: &code, Scope: &scope, Message: &message, Cure: proto.String(cure),
+		Severity: severity.Enum(), Code: &code, Scope: &scope, Message: &message, Cure: proto.String(hint),
 	})
 }
 
-// How bad a finding is.
+// Finding severities.
 const (
 	Info    = controlv1.Severity_SEVERITY_INFO
 	Warning = controlv1.Severity_SEVERITY_WARNING
 	Failure = controlv1.Severity_SEVERITY_ERROR
 )
 
-// Keyspace looks at a keyspace as a whole.
-func (f *Findings) Keyspace(ks *controlv1.KeyspaceStatus) {
+// CheckKeyspace checks that a keyspace has a record and that its serving shards cover the whole key range.
+func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
 	if ks.GetKeyspace() == nil {
-		f.Add(Failure, "keyspace_without_record", ks.GetName(), "tablets have registered in a keyspace that does not exist", "create it, or stop these tablets")
+		f.Add(Failure, "keyspace_without_record", ks.GetName(), "tablets have registered in a keyspace that does not exist", "create the keyspace, or stop these tablets")
 	}
 	var serving []string
 	for _, shard := range ks.GetShards() {
@@ -49,15 +49,14 @@ func (f *Findings) Keyspace(ks *controlv1.KeyspaceStatus) {
 		}
 	}
 	if problem := partitionProblem(serving); problem != "" {
-		f.Add(Failure, "serving_shards", ks.GetName(), problem, "correct which shards serve: pelorus shard set")
+		f.Add(Failure, "serving_shards", ks.GetName(), problem, "correct the set of serving shards with pelorus shard set")
 	}
 }
 
-// partitionProblem says what is wrong with a set of serving shards in the order of their ranges; empty if every keyspace id
-// belongs to exactly one.
+// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range. It returns "" if every keyspace ID belongs to exactly one shard.
 func partitionProblem(serving []string) string {
 	if len(serving) == 0 {
-		return "no shard serves"
+		return "no shard is serving"
 	}
 	var reached []byte
 	for i, name := range serving {
@@ -66,31 +65,31 @@ func partitionProblem(serving []string) string {
 			return err.Error()
 		}
 		if string(start) != string(reached) {
-			return fmt.Sprintf("there is a hole or an overlap before shard %s", name)
+			return fmt.Sprintf("the key ranges have a gap or an overlap before shard %s", name)
 		}
 		if reached = end; len(end) == 0 && i < len(serving)-1 {
 			return fmt.Sprintf("shard %s overlaps shard %s", name, serving[i+1])
 		}
 	}
 	if len(reached) > 0 {
-		return fmt.Sprintf("nobody serves the keyspace ids from %x on", reached)
+		return fmt.Sprintf("no shard serves the key range %x-", reached)
 	}
 	return ""
 }
 
-// Shard looks at a shard as a whole.
-func (f *Findings) Shard(shard *controlv1.ShardStatus) {
+// CheckShard checks that a shard has a record, a working primary and a replica to fail over to.
+func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 	scope := shard.GetKeyspace() + "/" + shard.GetName()
 	rec := shard.GetShard()
 	switch {
 	case rec == nil:
 		f.Add(Failure, "shard_without_record", scope, "tablets have registered in a shard that does not exist", "create it: pelorus shard create "+scope)
 	case rec.GetTerm() == 0:
-		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet", "give it its first primary: pelorus shard init "+scope)
+		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet", "elect the first primary: pelorus shard init "+scope)
 	case shard.GetHealth() == controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "), "see the tablets below; a lost primary is replaced by: pelorus reparent emergency "+scope)
+		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "), "see the tablet findings below; to replace a dead primary, run: pelorus reparent emergency "+scope)
 	case shard.GetHealth() == controlv1.Health_HEALTH_UNKNOWN:
-		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "), "start the agent of the primary again; that does not disturb its server")
+		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "), "restart the primary's agent; this does not affect its MySQL server")
 	}
 	replicas := 0
 	for _, t := range shard.GetTablets() {
@@ -99,41 +98,40 @@ func (f *Findings) Shard(shard *controlv1.ShardStatus) {
 		}
 	}
 	if rec.GetTerm() > 0 && replicas == 0 {
-		f.Add(Warning, "shard_without_replica", scope, "no replica could replace the primary", "add a tablet of type replica")
+		f.Add(Warning, "shard_without_replica", scope, "the shard has no replica to fail over to", "add a tablet of type replica")
 	}
 }
 
-// Orchestrator tells of what the orchestrator is sure of and knows a cure for, and whether it does anything about it; and of a primary of which nobody
-// can tell whether it is lost.
-func (f *Findings) Orchestrator(shard string, list []decision.Decided) {
+// AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes whether that action will start. It adds an unclear finding only if the primary may be dead.
+func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
 	for _, d := range list {
-		if d.Verdict == analysis.Unclear && d.Ruling.By != recovery.ByDoubt || d.Cure == analysis.NoRecovery {
+		if d.Status == analysis.Unclear && d.Decision.BlockedBy != recovery.ByMissingFacts || d.Action == analysis.NoRecovery {
 			continue
 		}
 		severity, scope := Warning, shard
-		if d.Scope == analysis.OfTablet {
+		if d.Scope == analysis.TabletScope {
 			scope = d.Tablet
-		} else if d.Cure == analysis.EmergencyReparent && d.Verdict != analysis.Unclear {
+		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unclear {
 			severity = Failure
 		}
-		does := fmt.Sprintf("%s begins by itself", d.Cure)
-		if !d.Ruling.Run {
-			does = fmt.Sprintf("%s does not begin: %s", d.Cure, d.Ruling.Why)
+		action := fmt.Sprintf("%s starts automatically", d.Action)
+		if !d.Decision.Run {
+			action = fmt.Sprintf("%s not started: %s", d.Action, d.Decision.Reason)
 		}
-		f.Add(severity, string(d.Code), scope, d.Says, does+"; the evidence: pelorus orchestrator analyse "+shard)
+		f.Add(severity, string(d.Code), scope, d.Description, action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
 	}
 }
 
-// Tablet looks at a tablet.
-func (f *Findings) Tablet(t *controlv1.TabletStatus) {
+// CheckTablet checks a tablet's health, free disk space and clock.
+func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 	alias := t.GetTablet().GetAlias()
 	switch t.GetHealth() {
 	case controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "), "see the server's error log; start it: pelorus tablet start "+alias)
+		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "), "check the server's error log, then start it: pelorus tablet start "+alias)
 	case controlv1.Health_HEALTH_DEGRADED:
-		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "), "see: pelorus tablet status "+alias)
+		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "), "for details, run: pelorus tablet status "+alias)
 	case controlv1.Health_HEALTH_UNKNOWN:
-		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "), "start its agent again; that does not disturb its server")
+		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "), "restart the tablet's agent; this does not affect its MySQL server")
 	}
 	st := t.GetStatus()
 	if t.GetStale() || st == nil {
@@ -143,10 +141,10 @@ func (f *Findings) Tablet(t *controlv1.TabletStatus) {
 	if server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil && analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
 		free := float64(server.GetDiskFreeBytes())
 		f.Add(Warning, string(analysis.DiskLow), alias,
-			fmt.Sprintf("%.1f%% of its disk are free, %.1f GiB", 100*free/float64(server.GetDiskTotalBytes()), free/(1<<30)), "make room: a server with a full disk stops committing")
+			fmt.Sprintf("only %.1f%% of the disk is free (%.1f GiB)", 100*free/float64(server.GetDiskTotalBytes()), free/(1<<30)), "free up disk space: a server with a full disk cannot commit")
 	}
-	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil && analysis.ClockIsOff(taken.AsTime(), received.AsTime()) {
+	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil && analysis.ClockSkewed(taken.AsTime(), received.AsTime()) {
 		skew := received.AsTime().Sub(taken.AsTime()).Abs()
-		f.Add(Warning, string(analysis.ClockSkew), alias, fmt.Sprintf("its clock differs by %s from this node's", skew.Round(time.Second)), "synchronise the clocks")
+		f.Add(Warning, string(analysis.ClockSkew), alias, fmt.Sprintf("the tablet's clock differs from this control node's by %s", skew.Round(time.Second)), "synchronize the clocks")
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// TestHiddenFields: whatever is not reported of a tablet, its checkup ends, and finds no more than with it.
+// TestHiddenFields checks that a missing status field causes neither a panic nor an additional finding.
 func TestHiddenFields(t *testing.T) {
 	now := timestamppb.New(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC))
 	full := &controlv1.TabletStatus{
@@ -26,7 +26,7 @@ func TestHiddenFields(t *testing.T) {
 	}
 	codes := func(status *controlv1.TabletStatus) (out []string) {
 		f := new(checkup.Findings)
-		f.Tablet(status)
+		f.CheckTablet(status)
 		for _, found := range f.List {
 			out = append(out, found.GetCode())
 		}
@@ -44,17 +44,17 @@ func TestHiddenFields(t *testing.T) {
 	}
 }
 
-// TestUnclear: what nobody can tell is told only of a primary that may be lost.
-func TestUnclear(t *testing.T) {
+// TestUnclearFindings checks that an unclear finding is reported only if the primary may be dead.
+func TestUnclearFindings(t *testing.T) {
 	f := new(checkup.Findings)
-	unclear := decision.Decided{Finding: analysis.Finding{Code: analysis.PrimaryServerDead, Cure: analysis.EmergencyReparent}, Ruling: recovery.Ruling{Why: "facts are missing"}}
-	f.Orchestrator("shop/0", []decision.Decided{unclear})
+	unclear := decision.Decided{Finding: analysis.Finding{Code: analysis.PrimaryServerDead, Action: analysis.EmergencyReparent}, Decision: recovery.Decision{Reason: "facts are missing"}}
+	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
 	if len(f.List) != 0 {
-		t.Errorf("of a primary that serves: %v", f.List)
+		t.Errorf("findings for a serving primary: %v", f.List)
 	}
-	unclear.Ruling.By = recovery.ByDoubt
-	f.Orchestrator("shop/0", []decision.Decided{unclear})
-	if len(f.List) != 1 || f.List[0].GetSeverity() != checkup.Warning || !strings.Contains(f.List[0].GetCure(), "emergency_reparent does not begin: facts are missing") {
-		t.Errorf("of one that may be lost: %v", f.List)
+	unclear.Decision.BlockedBy = recovery.ByMissingFacts
+	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
+	if len(f.List) != 1 || f.List[0].GetSeverity() != checkup.Warning || !strings.Contains(f.List[0].GetCure(), "emergency_reparent not started: facts are missing") {
+		t.Errorf("findings for a primary that may be dead: %v", f.List)
 	}
 }

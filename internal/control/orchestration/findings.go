@@ -18,13 +18,13 @@ import (
 )
 
 // ListFindings implements the API.
-func (s Service) ListFindings(ctx context.Context, req *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
-	scope, err := s.scope(ctx, &orchv1.Scope{Keyspace: req.Msg.Keyspace, Shard: req.Msg.Shard})
+func (s OrchestratorService) ListFindings(ctx context.Context, req *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
+	scope, err := s.checkScope(ctx, &orchv1.Scope{Keyspace: req.Msg.Keyspace, Shard: req.Msg.Shard})
 	if err != nil {
 		return nil, err
 	}
-	if s.Looks == nil {
-		return nil, errcode.New(errcode.RefusedByState, "this node does not look at shards")
+	if s.Analyses == nil {
+		return nil, errcode.New(errcode.RefusedByState, "this control node does not run shard analysis")
 	}
 	resp := &controlv1.ListFindingsResponse{Node: &s.Node}
 	views := s.Keyspaces()
@@ -34,47 +34,47 @@ func (s Service) ListFindings(ctx context.Context, req *connect.Request[controlv
 		}
 		for _, shard := range slices.SortedFunc(maps.Keys(views[keyspace].Shards), topo.CompareShards) {
 			if scope.GetShard() == "" || shard == scope.GetShard() {
-				view, _ := s.Looks.Shard(keyspace, shard)
-				resp.Shards = append(resp.Shards, findings(keyspace, shard, view))
+				view, _ := s.Analyses.Shard(keyspace, shard)
+				resp.Shards = append(resp.Shards, shardFindingsToProto(keyspace, shard, view))
 			}
 		}
 	}
 	return connect.NewResponse(resp), nil
 }
 
-func findings(keyspace, shard string, v loop.View) *controlv1.ShardFindings {
-	out := &controlv1.ShardFindings{Keyspace: &keyspace, Shard: &shard, LookedAt: known(v.At)}
-	if v.Elsewhere != "" {
-		out.Elsewhere = &v.Elsewhere
+func shardFindingsToProto(keyspace, shard string, v loop.View) *controlv1.ShardFindings {
+	out := &controlv1.ShardFindings{Keyspace: &keyspace, Shard: &shard, LookedAt: timestampOrNil(v.At)}
+	if v.NotOwnerReason != "" {
+		out.Elsewhere = &v.NotOwnerReason
 	}
-	if id, ok := v.Input.Ledger.Running.Get(); ok && !v.At.IsZero() {
+	if id, ok := v.Input.History.Running.Get(); ok && !v.At.IsZero() {
 		out.Running = &id
 	}
 	for _, d := range v.Findings {
-		out.Findings = append(out.Findings, finding(d))
+		out.Findings = append(out.Findings, findingToProto(d))
 	}
 	return out
 }
 
-func finding(d decision.Decided) *controlv1.ShardFinding {
+func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 	out := &controlv1.ShardFinding{
-		Code: proto.String(string(d.Code)), Says: &d.Says, Verdict: verdict(d.Verdict).Enum(), Why: &d.Why, Since: known(d.Since),
-		Begins: &d.Ruling.Run, Ruling: &d.Ruling.Why, Until: known(d.Ruling.Until),
+		Code: proto.String(string(d.Code)), Says: &d.Description, Verdict: findingStatusToProto(d.Status).Enum(), Why: &d.Reason, Since: timestampOrNil(d.Since),
+		Begins: &d.Decision.Run, Ruling: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
 	}
-	if d.Scope == analysis.OfTablet && d.Tablet != "" {
+	if d.Scope == analysis.TabletScope && d.Tablet != "" {
 		out.Tablet = &d.Tablet
 	}
-	if d.Cure != analysis.NoRecovery {
-		out.Cure = proto.String(string(d.Cure))
+	if d.Action != analysis.NoRecovery {
+		out.Cure = proto.String(string(d.Action))
 	}
-	for _, u := range d.Used {
-		out.Facts = append(out.Facts, usedFact(u))
+	for _, u := range d.Facts {
+		out.Facts = append(out.Facts, usedFactToProto(u))
 	}
 	return out
 }
 
-func usedFact(u analysis.Used) *controlv1.UsedFact {
-	out := &controlv1.UsedFact{Subject: &u.Subject, Name: &u.Name, Known: &u.Known, Text: &u.Text, At: known(u.At)}
+func usedFactToProto(u analysis.UsedFact) *controlv1.UsedFact {
+	out := &controlv1.UsedFact{Subject: &u.Subject, Name: &u.Name, Known: &u.Known, Text: &u.Text, At: timestampOrNil(u.At)}
 	if u.Known {
 		out.Value = &u.Value
 	}
@@ -84,13 +84,13 @@ func usedFact(u analysis.Used) *controlv1.UsedFact {
 	return out
 }
 
-func verdict(v analysis.Verdict) controlv1.Verdict {
+func findingStatusToProto(v analysis.Status) controlv1.Verdict {
 	switch v {
 	case analysis.Observed:
 		return controlv1.Verdict_VERDICT_OBSERVED
 	case analysis.Unconfirmed:
 		return controlv1.Verdict_VERDICT_UNCONFIRMED
-	case analysis.HeldBack:
+	case analysis.Deferred:
 		return controlv1.Verdict_VERDICT_HELD_BACK
 	case analysis.Repair:
 		return controlv1.Verdict_VERDICT_REPAIR

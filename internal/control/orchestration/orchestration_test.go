@@ -30,21 +30,21 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// looks is what a node makes of shards, by KEYSPACE/SHARD.
-type looks map[string]loop.View
+// fakeAnalyses maps KEYSPACE/SHARD to its analysis.
+type fakeAnalyses map[string]loop.View
 
-func (l looks) Shard(keyspace, shard string) (loop.View, bool) {
+func (l fakeAnalyses) Shard(keyspace, shard string) (loop.View, bool) {
 	v, ok := l[keyspace+"/"+shard]
 	return v, ok
 }
 
-// bed is a service over a store in memory with keyspace shop, whose shards are -80 and 80-, and a clock that stands still.
-type bed struct {
-	orchestration.Service
+// orchFixture is a service with an in-memory store and a fixed clock. It has the keyspace shop with shards -80 and 80-.
+type orchFixture struct {
+	orchestration.OrchestratorService
 	now time.Time
 }
 
-func newBed(t *testing.T, l looks) *bed {
+func newOrchFixture(t *testing.T, l fakeAnalyses) *orchFixture {
 	t.Helper()
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
@@ -61,19 +61,19 @@ func newBed(t *testing.T, l looks) *bed {
 			t.Fatal(err)
 		}
 	}
-	b := &bed{now: time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC)}
-	b.Service = orchestration.Service{
+	b := &orchFixture{now: time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC)}
+	b.OrchestratorService = orchestration.OrchestratorService{
 		Node: "c1", Topo: tp, Journal: run.NewJournal(tp, log), Log: log, Now: func() time.Time { return b.now },
 		Keyspaces: func() map[string]*topo.KeyspaceView { return map[string]*topo.KeyspaceView{"shop": view} },
 	}
 	if l != nil {
-		b.Looks = l
+		b.Analyses = l
 	}
 	return b
 }
 
-// ask calls a method that must go well.
-func ask[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) *Res {
+// mustCall calls a method that must succeed.
+func mustCall[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) *Res {
 	t.Helper()
 	res, err := f(t.Context(), connect.NewRequest(req))
 	if err != nil {
@@ -82,8 +82,8 @@ func ask[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[Re
 	return res.Msg
 }
 
-// refuse calls a method that must be refused with a code; 0 is any.
-func refuse[Req, Res any](t *testing.T, code errcode.Code, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) {
+// wantErrorCode calls a method that must fail with code. Code 0 accepts any error.
+func wantErrorCode[Req, Res any](t *testing.T, code errcode.Code, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) {
 	t.Helper()
 	_, err := f(t.Context(), connect.NewRequest(req))
 	if e, ok := errcode.Of(err); err == nil || code != 0 && (!ok || e.Code() != code) {
@@ -91,7 +91,7 @@ func refuse[Req, Res any](t *testing.T, code errcode.Code, f func(context.Contex
 	}
 }
 
-func spec(t *testing.T, m proto.Message) *anypb.Any {
+func packSpec(t *testing.T, m proto.Message) *anypb.Any {
 	t.Helper()
 	a, err := anypb.New(m)
 	if err != nil {
@@ -100,12 +100,12 @@ func spec(t *testing.T, m proto.Message) *anypb.Any {
 	return a
 }
 
-// put writes a recovery that is over, or with the state running one that is under way.
-func (b *bed) put(t *testing.T, id, shard string, state workflowv1.State, began, ended time.Duration) {
+// put stores a recovery record in the given state.
+func (b *orchFixture) put(t *testing.T, id, shard string, state workflowv1.State, began, ended time.Duration) {
 	t.Helper()
 	w := &workflowv1.Workflow{
 		Id: &id, Kind: proto.String("emergency_reparent"), State: &state, Title: proto.String("replace the primary"), CreatedBy: proto.String("orchestrator on c1"),
-		Spec:      spec(t, &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 answers"}}),
+		Spec:      packSpec(t, &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 answers"}}),
 		CreatedAt: timestamppb.New(b.now.Add(began)), UpdatedAt: timestamppb.New(b.now.Add(ended)), Owner: &workflowv1.Owner{Name: proto.String("c2")},
 		Evidence: &workflowv1.Evidence{Decision: proto.String("frozen by ann")},
 	}
@@ -113,7 +113,7 @@ func (b *bed) put(t *testing.T, id, shard string, state workflowv1.State, began,
 		w.Operation = &workflowv1.Operation{Error: proto.String("no replica answers")}
 	}
 	if state == workflowv1.State_STATE_DONE {
-		w.Facts = workflow.Facts{recovery.Unopened: workflow.Text("it is not open")}
+		w.Facts = workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")}
 	}
 	var err error
 	if workflow.Final(state) {
@@ -127,20 +127,20 @@ func (b *bed) put(t *testing.T, id, shard string, state workflowv1.State, began,
 }
 
 const (
-	running  = workflowv1.State_STATE_RUNNING
-	done     = workflowv1.State_STATE_DONE
-	failed   = workflowv1.State_STATE_FAILED
-	declined = workflowv1.State_STATE_DECLINED
+	stateRunning  = workflowv1.State_STATE_RUNNING
+	stateDone     = workflowv1.State_STATE_DONE
+	stateFailed   = workflowv1.State_STATE_FAILED
+	stateDeclined = workflowv1.State_STATE_DECLINED
 )
 
 func TestListRecoveries(t *testing.T) {
-	b := newBed(t, nil)
-	b.put(t, "shop.a", "-80", done, -3*time.Hour, -3*time.Hour+time.Second)
-	b.put(t, "shop.b", "80-", failed, -2*time.Hour, -2*time.Hour+time.Second)
-	b.put(t, "shop.c", "-80", declined, -time.Hour, -time.Hour)
-	b.put(t, "shop.d", "-80", running, -4*time.Hour, -time.Minute)
+	b := newOrchFixture(t, nil)
+	b.put(t, "shop.a", "-80", stateDone, -3*time.Hour, -3*time.Hour+time.Second)
+	b.put(t, "shop.b", "80-", stateFailed, -2*time.Hour, -2*time.Hour+time.Second)
+	b.put(t, "shop.c", "-80", stateDeclined, -time.Hour, -time.Hour)
+	b.put(t, "shop.d", "-80", stateRunning, -4*time.Hour, -time.Minute)
 	other := &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: done.Enum(), Spec: spec(t, &orchv1.Scope{}), CreatedAt: timestamppb.New(b.now), UpdatedAt: timestamppb.New(b.now),
+		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: stateDone.Enum(), Spec: packSpec(t, &orchv1.Scope{}), CreatedAt: timestamppb.New(b.now), UpdatedAt: timestamppb.New(b.now),
 	}
 	if err := b.Topo.AddFinishedWorkflow(t.Context(), other); err != nil {
 		t.Fatal(err)
@@ -160,18 +160,18 @@ func TestListRecoveries(t *testing.T) {
 	}
 	for _, tt := range tests {
 		var got []string
-		for _, r := range ask(t, b.ListRecoveries, tt.req).GetRecoveries() {
+		for _, r := range mustCall(t, b.ListRecoveries, tt.req).GetRecoveries() {
 			got = append(got, r.GetId())
 		}
 		if strings.Join(got, " ") != tt.want {
 			t.Errorf("%v: %v, want %s", tt.req, got, tt.want)
 		}
 	}
-	refuse(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: proto.String("-80")})
-	refuse(t, errcode.RecordMissing, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
-	refuse(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Cure: proto.String("failover")})
+	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: proto.String("-80")})
+	wantErrorCode(t, errcode.RecordMissing, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
+	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Cure: proto.String("failover")})
 	byID := map[string]*controlv1.Recovery{}
-	for _, r := range ask(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{}).GetRecoveries() {
+	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{}).GetRecoveries() {
 		byID[r.GetId()] = r
 	}
 	if r := byID["shop.c"]; r.GetReason() != "frozen by ann" || r.GetCause() != "primary_server_dead" || r.Cleared != nil {
@@ -181,60 +181,60 @@ func TestListRecoveries(t *testing.T) {
 		t.Errorf("failed: %v", r)
 	}
 	if r := byID["shop.a"]; r.GetReason() != "it is not open" {
-		t.Errorf("done, with a primary that is closed: %v", r)
+		t.Errorf("done, with a primary that is still read-only: %v", r)
 	}
 	if r := byID["shop.d"]; r.EndedAt != nil || r.Reason != nil {
-		t.Errorf("under way: %v", r)
+		t.Errorf("running: %v", r)
 	}
-	shown := ask(t, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.b")})
+	shown := mustCall(t, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.b")})
 	if shown.GetWorkflow().GetId() != "shop.b" || shown.GetRecovery().GetTerm() != 7 || len(shown.GetStatements()) != 1 {
 		t.Errorf("%v", shown)
 	}
-	refuse(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.move")})
-	refuse(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.none")})
+	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.move")})
+	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.none")})
 }
 
 func TestAllowRecovery(t *testing.T) {
-	b := newBed(t, nil)
+	b := newOrchFixture(t, nil)
 	by := proto.String("ann")
 	shard := func(name string) *controlv1.AllowRecoveryRequest {
 		return &controlv1.AllowRecoveryRequest{Keyspace: proto.String("shop"), Shard: &name, By: by}
 	}
-	refuse(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
-	b.put(t, "shop.a", "-80", failed, -2*time.Hour, -time.Hour)
-	b.put(t, "shop.b", "-80", failed, -time.Second, time.Second) // by a clock that is ahead
-	b.put(t, "shop.c", "80-", done, -time.Hour, -time.Hour)
-	refuse(t, errcode.RefusedByState, b.AllowRecovery, shard("80-"))
-	refuse(t, errcode.RefusedByState, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.c"), By: by})
-	refuse(t, errcode.RecordMissing, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.x"), By: by})
-	refuse(t, errcode.RecordMissing, b.AllowRecovery, shard("c0-"))
-	refuse(t, errcode.PolicyInvalid, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a")})
-	got := ask(t, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a"), By: by})
+	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
+	b.put(t, "shop.a", "-80", stateFailed, -2*time.Hour, -time.Hour)
+	b.put(t, "shop.b", "-80", stateFailed, -time.Second, time.Second) // the writer's clock is ahead
+	b.put(t, "shop.c", "80-", stateDone, -time.Hour, -time.Hour)
+	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("80-"))
+	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.c"), By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.x"), By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.AllowRecovery, shard("c0-"))
+	wantErrorCode(t, errcode.PolicyInvalid, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a")})
+	got := mustCall(t, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a"), By: by})
 	if len(got.GetRecoveries()) != 2 || got.GetClearance().GetShard() != "-80" || got.GetClearance().GetBy() != "ann" {
 		t.Errorf("%v", got)
 	}
-	for _, r := range ask(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
+	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
 		if !r.GetCleared() {
-			t.Errorf("%s is not cleared", r.GetId())
+			t.Errorf("%s is not acknowledged", r.GetId())
 		}
 	}
-	refuse(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
+	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
 }
 
 func TestModesAndMaintenance(t *testing.T) {
-	b := newBed(t, nil)
+	b := newOrchFixture(t, nil)
 	by, shop := proto.String("ann"), &orchv1.Scope{Keyspace: proto.String("shop")}
 	shard := &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
-	ask(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, Observe: proto.Bool(true), By: by})
-	ask(t, b.SetMode, &controlv1.SetModeRequest{Scope: shard, Observe: proto.Bool(false), By: by})
-	if got := ask(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetModes(); len(got) != 2 || !got[0].GetObserve() || got[1].GetObserve() {
+	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, Observe: proto.Bool(true), By: by})
+	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shard, Observe: proto.Bool(false), By: by})
+	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetModes(); len(got) != 2 || !got[0].GetObserve() || got[1].GetObserve() {
 		t.Errorf("modes %v", got)
 	}
-	if got := ask(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, By: by}).GetModes(); len(got) != 1 {
+	if got := mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, By: by}).GetModes(); len(got) != 1 {
 		t.Errorf("modes %v", got)
 	}
-	refuse(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("none")}, By: by})
-	refuse(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("none")}, By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by})
 
 	start := func(s *orchv1.Scope, change func(*controlv1.StartMaintenanceRequest)) *controlv1.StartMaintenanceRequest {
 		req := &controlv1.StartMaintenanceRequest{Scope: s, Lasts: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks")}
@@ -243,25 +243,25 @@ func TestModesAndMaintenance(t *testing.T) {
 		}
 		return req
 	}
-	first := ask(t, b.StartMaintenance, start(shard, nil)).GetWindow()
-	second := ask(t, b.StartMaintenance, start(nil, func(r *controlv1.StartMaintenanceRequest) {
+	first := mustCall(t, b.StartMaintenance, start(shard, nil)).GetWindow()
+	second := mustCall(t, b.StartMaintenance, start(nil, func(r *controlv1.StartMaintenanceRequest) {
 		r.Lasts, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), proto.Bool(true)
 	})).GetWindow()
 	if !first.GetUntil().AsTime().Equal(b.now.Add(time.Hour)) || first.GetFreeze() || !second.GetFreeze() || first.GetId() == second.GetId() {
 		t.Errorf("windows %v, %v", first, second)
 	}
-	refuse(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Until = timestamppb.New(b.now.Add(time.Hour)) }))
-	refuse(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = nil }))
-	refuse(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Reason = nil }))
-	refuse(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = durationpb.New(1000 * time.Hour) }))
-	refuse(t, errcode.RecordMissing, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
+	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Until = timestamppb.New(b.now.Add(time.Hour)) }))
+	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = nil }))
+	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Reason = nil }))
+	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = durationpb.New(1000 * time.Hour) }))
+	wantErrorCode(t, errcode.RecordMissing, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
 	b.now = b.now.Add(90 * time.Minute)
-	if got := ask(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 || got[0].GetId() != second.GetId() {
-		t.Errorf("what is over is shown: %v", got)
+	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 || got[0].GetId() != second.GetId() {
+		t.Errorf("an expired window is listed: %v", got)
 	}
-	ask(t, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: second.Id, By: by})
+	mustCall(t, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: second.Id, By: by})
 	if p, _, err := b.Topo.Policy(t.Context()); err != nil || len(p.GetWindows()) != 0 {
-		t.Errorf("what is over is kept: %v %v", p.GetWindows(), err)
+		t.Errorf("an expired window is still stored: %v %v", p.GetWindows(), err)
 	}
 }
 
@@ -269,26 +269,26 @@ func TestListFindings(t *testing.T) {
 	at := time.Date(2026, 11, 21, 11, 59, 59, 0, time.UTC)
 	decided := decision.Decided{
 		Finding: analysis.Finding{
-			Code: "primary_server_dead", Scope: analysis.OfShard, Tablet: "zone1-101", Says: "it is dead", Verdict: analysis.Repair, Why: "all is known", Cure: analysis.EmergencyReparent,
-			Used: []analysis.Used{
+			Code: "primary_server_dead", Scope: analysis.ShardScope, Tablet: "zone1-101", Description: "it is dead", Status: analysis.Repair, Reason: "all is known", Action: analysis.EmergencyReparent,
+			Facts: []analysis.UsedFact{
 				{Subject: "zone1-101", Name: "server.running", Text: "false (zone1-101 at ...)", Known: true, Value: "false", Source: "zone1-101", At: at},
 				{Subject: "zone1-102", Name: "replication.receiver", Text: "unknown: never reported"},
 			},
 		},
-		Since: at, Ruling: recovery.Ruling{Why: "frozen by ann", Until: at.Add(time.Hour)},
+		Since: at, Decision: recovery.Decision{Reason: "frozen by ann", Until: at.Add(time.Hour)},
 	}
-	mine := decided
-	mine.Code, mine.Scope, mine.Cure, mine.Since, mine.Verdict = "host_paused", analysis.OfTablet, analysis.NoRecovery, time.Time{}, analysis.Observed
-	b := newBed(t, looks{
-		"shop/-80": {At: at, Elsewhere: "c2 acts", Findings: []decision.Decided{decided, mine}, Input: decision.Input{Ledger: recovery.Ledger{Running: fact.Known("", at, "topology")}}},
+	tabletFinding := decided
+	tabletFinding.Code, tabletFinding.Scope, tabletFinding.Action, tabletFinding.Since, tabletFinding.Status = "host_paused", analysis.TabletScope, analysis.NoRecovery, time.Time{}, analysis.Observed
+	b := newOrchFixture(t, fakeAnalyses{
+		"shop/-80": {At: at, NotOwnerReason: "c2 acts", Findings: []decision.Decided{decided, tabletFinding}, Input: decision.Input{History: recovery.History{Running: fact.Known("", at, "topology")}}},
 	})
-	got := ask(t, b.ListFindings, &controlv1.ListFindingsRequest{})
+	got := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{})
 	if got.GetNode() != "c1" || len(got.GetShards()) != 2 || got.GetShards()[0].GetShard() != "-80" {
 		t.Fatalf("%v", got)
 	}
 	s, fresh := got.GetShards()[0], got.GetShards()[1]
 	if fresh.LookedAt != nil || fresh.Running != nil || len(fresh.GetFindings()) != 0 {
-		t.Errorf("a shard that was not looked at: %v", fresh)
+		t.Errorf("shard that was never analyzed: %v", fresh)
 	}
 	if s.GetElsewhere() != "c2 acts" || s.Running == nil || s.GetRunning() != "" || len(s.GetFindings()) != 2 {
 		t.Errorf("%v", s)
@@ -303,9 +303,9 @@ func TestListFindings(t *testing.T) {
 	if a, u := f.GetFacts()[0], f.GetFacts()[1]; a.GetValue() != "false" || a.GetSource() != "zone1-101" || a.At == nil || u.Value != nil || u.At != nil || u.GetKnown() {
 		t.Errorf("facts %v, %v", a, u)
 	}
-	if one := ask(t, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("shop"), Shard: proto.String("80-")}); len(one.GetShards()) != 1 {
+	if one := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("shop"), Shard: proto.String("80-")}); len(one.GetShards()) != 1 {
 		t.Errorf("%v", one)
 	}
-	refuse(t, errcode.RecordMissing, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("none")})
-	refuse(t, errcode.RefusedByState, newBed(t, nil).ListFindings, &controlv1.ListFindingsRequest{})
+	wantErrorCode(t, errcode.RecordMissing, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("none")})
+	wantErrorCode(t, errcode.RefusedByState, newOrchFixture(t, nil).ListFindings, &controlv1.ListFindingsRequest{})
 }

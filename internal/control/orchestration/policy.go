@@ -19,16 +19,16 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Events that an operator can find later.
+// Audit log events.
 const (
-	eventMode  obs.EventName = "orchestrator_mode_set"
-	eventStart obs.EventName = "maintenance_started"
-	eventEnd   obs.EventName = "maintenance_ended"
+	eventModeSet            obs.EventName = "orchestrator_mode_set"
+	eventMaintenanceStarted obs.EventName = "maintenance_started"
+	eventMaintenanceEnded   obs.EventName = "maintenance_ended"
 )
 
-// scope checks that what a request is about exists: a window for a shard that does not would protect nothing.
-func (s Service) scope(ctx context.Context, asked *orchv1.Scope) (*orchv1.Scope, error) {
-	scope, err := policy.CheckScope(asked)
+// checkScope validates a scope and checks that its keyspace and shard exist. A window for a nonexistent shard would protect nothing.
+func (s OrchestratorService) checkScope(ctx context.Context, requested *orchv1.Scope) (*orchv1.Scope, error) {
+	scope, err := policy.CheckScope(requested)
 	if err != nil || scope.Keyspace == nil {
 		return scope, err
 	}
@@ -55,7 +55,7 @@ func scopeAttr(s *orchv1.Scope) slog.Attr {
 }
 
 // GetPolicy implements the API.
-func (s Service) GetPolicy(ctx context.Context, _ *connect.Request[controlv1.GetPolicyRequest]) (*connect.Response[controlv1.GetPolicyResponse], error) {
+func (s OrchestratorService) GetPolicy(ctx context.Context, _ *connect.Request[controlv1.GetPolicyRequest]) (*connect.Response[controlv1.GetPolicyResponse], error) {
 	p, _, err := s.Topo.Policy(ctx)
 	if err != nil {
 		return nil, err
@@ -65,8 +65,8 @@ func (s Service) GetPolicy(ctx context.Context, _ *connect.Request[controlv1.Get
 }
 
 // SetMode implements the API.
-func (s Service) SetMode(ctx context.Context, req *connect.Request[controlv1.SetModeRequest]) (*connect.Response[controlv1.SetModeResponse], error) {
-	scope, err := s.scope(ctx, req.Msg.GetScope())
+func (s OrchestratorService) SetMode(ctx context.Context, req *connect.Request[controlv1.SetModeRequest]) (*connect.Response[controlv1.SetModeResponse], error) {
+	scope, err := s.checkScope(ctx, req.Msg.GetScope())
 	if err != nil {
 		return nil, err
 	}
@@ -87,17 +87,17 @@ func (s Service) SetMode(ctx context.Context, req *connect.Request[controlv1.Set
 	default:
 		mode = "act"
 	}
-	obs.Event(ctx, s.Log, eventMode, scopeAttr(scope), slog.String("mode", mode), slog.String("by", req.Msg.GetBy()))
+	obs.Event(ctx, s.Log, eventModeSet, scopeAttr(scope), slog.String("mode", mode), slog.String("by", req.Msg.GetBy()))
 	return connect.NewResponse(resp), nil
 }
 
 // StartMaintenance implements the API.
-func (s Service) StartMaintenance(ctx context.Context, req *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
+func (s OrchestratorService) StartMaintenance(ctx context.Context, req *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
 	m := req.Msg
 	if (m.GetUntil() == nil) == (m.GetLasts() == nil) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("say either until when or how long the maintenance lasts"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("specify either an end time or a duration for the maintenance window"))
 	}
-	scope, err := s.scope(ctx, m.GetScope())
+	scope, err := s.checkScope(ctx, m.GetScope())
 	if err != nil {
 		return nil, err
 	}
@@ -110,17 +110,17 @@ func (s Service) StartMaintenance(ctx context.Context, req *connect.Request[cont
 		}
 		id := newWindowID()
 		w = &orchv1.Window{Id: &id, Scope: scope, Freeze: &freeze, Owner: m.Owner, Reason: m.Reason, Until: until}
-		return policy.Open(p, w, now)
+		return policy.OpenWindow(p, w, now)
 	})
 	if err != nil {
 		return nil, err
 	}
-	obs.Event(ctx, s.Log, eventStart, scopeAttr(scope), slog.String("id", w.GetId()), slog.Bool("freeze", w.GetFreeze()),
+	obs.Event(ctx, s.Log, eventMaintenanceStarted, scopeAttr(scope), slog.String("id", w.GetId()), slog.Bool("freeze", w.GetFreeze()),
 		slog.Time("until", w.GetUntil().AsTime()), slog.String("owner", w.GetOwner()), slog.String("reason", w.GetReason()))
 	return connect.NewResponse(&controlv1.StartMaintenanceResponse{Window: w}), nil
 }
 
-// newWindowID makes an id that a person can type. That it is in use already is found out and refused.
+// newWindowID returns a short random ID that is easy to type. A duplicate is rejected when the window is added.
 func newWindowID() string {
 	var b [3]byte
 	_, _ = rand.Read(b[:]) // never fails
@@ -128,15 +128,15 @@ func newWindowID() string {
 }
 
 // EndMaintenance implements the API.
-func (s Service) EndMaintenance(ctx context.Context, req *connect.Request[controlv1.EndMaintenanceRequest]) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
+func (s OrchestratorService) EndMaintenance(ctx context.Context, req *connect.Request[controlv1.EndMaintenanceRequest]) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
 	var w *orchv1.Window
 	err := s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
-		w, err = policy.Close(p, req.Msg.GetId(), s.Now())
+		w, err = policy.CloseWindow(p, req.Msg.GetId(), s.Now())
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	obs.Event(ctx, s.Log, eventEnd, scopeAttr(w.GetScope()), slog.String("id", w.GetId()), slog.String("by", req.Msg.GetBy()))
+	obs.Event(ctx, s.Log, eventMaintenanceEnded, scopeAttr(w.GetScope()), slog.String("id", w.GetId()), slog.String("by", req.Msg.GetBy()))
 	return connect.NewResponse(&controlv1.EndMaintenanceResponse{Window: w}), nil
 }

@@ -26,41 +26,41 @@ import (
 )
 
 // ListRecoveries implements the API.
-func (s Service) ListRecoveries(ctx context.Context, req *connect.Request[controlv1.ListRecoveriesRequest]) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
+func (s OrchestratorService) ListRecoveries(ctx context.Context, req *connect.Request[controlv1.ListRecoveriesRequest]) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
 	m := req.Msg
 	if m.GetShard() != "" && m.GetKeyspace() == "" {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a shard is named with its keyspace"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a shard filter requires a keyspace"))
 	}
 	all, err := s.recoveries(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
-	out := slices.DeleteFunc(all, func(r recovered) bool { return !wanted(r.Recovery, m) })
-	if len(out) == 0 { // a slip of the pen must not read as "nothing has happened"; what was deleted may still have a past
-		if _, err := s.scope(ctx, &orchv1.Scope{Keyspace: m.Keyspace, Shard: m.Shard}); err != nil {
+	out := slices.DeleteFunc(all, func(r recoveryEntry) bool { return !matchesRecoveryFilter(r.Recovery, m) })
+	if len(out) == 0 { // report typos, but only now: deleted shards may have history
+		if _, err := s.checkScope(ctx, &orchv1.Scope{Keyspace: m.Keyspace, Shard: m.Shard}); err != nil {
 			return nil, err
 		}
-		if known := cures(); m.GetCure() != "" && !slices.Contains(known, m.GetCure()) {
-			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%q is no kind of recovery: there are %s", m.GetCure(), strings.Join(known, ", ")))
+		if known := recoveryActions(); m.GetCure() != "" && !slices.Contains(known, m.GetCure()) {
+			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown recovery action %q: must be one of %s", m.GetCure(), strings.Join(known, ", ")))
 		}
 	}
-	return connect.NewResponse(&controlv1.ListRecoveriesResponse{Recoveries: shown(out)}), nil
+	return connect.NewResponse(&controlv1.ListRecoveriesResponse{Recoveries: recoveryProtos(out)}), nil
 }
 
-// cures are the kinds of recoveries, in order.
-func cures() []string {
+// recoveryActions returns the sorted names of all recovery actions.
+func recoveryActions() []string {
 	out := []string{reparent.Initial}
-	for _, a := range analysis.Table() {
-		if a.Cure != analysis.NoRecovery {
-			out = append(out, string(a.Cure))
+	for _, a := range analysis.Rules() {
+		if a.Action != analysis.NoRecovery {
+			out = append(out, string(a.Action))
 		}
 	}
 	slices.Sort(out)
 	return slices.Compact(out)
 }
 
-// wanted says whether a recovery is one of those that a request asks for.
-func wanted(r *controlv1.Recovery, m *controlv1.ListRecoveriesRequest) bool {
+// matchesRecoveryFilter reports whether a recovery matches the request's filters.
+func matchesRecoveryFilter(r *controlv1.Recovery, m *controlv1.ListRecoveriesRequest) bool {
 	declined := r.GetState() == workflowv1.State_STATE_DECLINED
 	switch m.GetOutcome() {
 	case controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN:
@@ -76,13 +76,13 @@ func wanted(r *controlv1.Recovery, m *controlv1.ListRecoveriesRequest) bool {
 	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) && (m.GetCure() == "" || m.GetCure() == r.GetCure())
 }
 
-// recovered is a recovery in short, with the revision of its record.
-type recovered struct {
+// recoveryEntry is a recovery summary with the revision of its record.
+type recoveryEntry struct {
 	*controlv1.Recovery
 	revision int64
 }
 
-func shown(list []recovered) []*controlv1.Recovery {
+func recoveryProtos(list []recoveryEntry) []*controlv1.Recovery {
 	out := make([]*controlv1.Recovery, len(list))
 	for i, r := range list {
 		out[i] = r.Recovery
@@ -90,27 +90,27 @@ func shown(list []recovered) []*controlv1.Recovery {
 	return out
 }
 
-// recoveries returns those of a keyspace, or of all, those that began last first.
-func (s Service) recoveries(ctx context.Context, keyspace string) ([]recovered, error) {
+// recoveries returns the recoveries of a keyspace, or of all keyspaces, newest first.
+func (s OrchestratorService) recoveries(ctx context.Context, keyspace string) ([]recoveryEntry, error) {
 	list, err := s.Journal.Entries(ctx, run.Filter{Keyspace: keyspace, Finished: true})
 	if err != nil {
 		return nil, err
 	}
-	decided, _, err := s.Topo.Policy(ctx)
+	orchPolicy, _, err := s.Topo.Policy(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var out []recovered
+	var out []recoveryEntry
 	for _, e := range list {
-		if spec, ok := specOf(e.Record); ok {
-			out = append(out, recovered{summary(e, spec, decided), e.Revision})
+		if spec, ok := recoverySpec(e.Record); ok {
+			out = append(out, recoveryEntry{summarizeRecovery(e, spec, orchPolicy), e.Revision})
 		}
 	}
 	return out, nil
 }
 
-// specOf is what a workflow was begun for; false if it is no recovery.
-func specOf(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
+// recoverySpec returns a workflow's RecoverySpec, or false if the workflow is not a recovery.
+func recoverySpec(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
 	spec := new(orchv1.RecoverySpec)
 	if !w.GetSpec().MessageIs(spec) || w.GetSpec().UnmarshalTo(spec) != nil {
 		return nil, false
@@ -118,8 +118,8 @@ func specOf(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
 	return spec, true
 }
 
-// summary is a recovery in short.
-func summary(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, decided *orchv1.Policy) *controlv1.Recovery {
+// summarizeRecovery builds the API summary of a recovery.
+func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPolicy *orchv1.Policy) *controlv1.Recovery {
 	w := e.Record
 	r := &controlv1.Recovery{
 		Id: w.Id, Cure: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet, Cause: spec.Cause, Term: spec.Term,
@@ -131,7 +131,7 @@ func summary(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, decided *orchv1.Po
 	if workflow.Final(w.GetState()) {
 		r.EndedAt = w.UpdatedAt
 	}
-	switch closed, unopened := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); {
+	switch closed, unopened := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); {
 	case w.GetWaitingFor() != "":
 		r.Reason = w.WaitingFor
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
@@ -142,68 +142,68 @@ func summary(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, decided *orchv1.Po
 		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Cleared = proto.Bool(policy.Cleared(decided, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))
+		r.Cleared = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))
 	}
 	return r
 }
 
 // GetRecovery implements the API.
-func (s Service) GetRecovery(ctx context.Context, req *connect.Request[controlv1.GetRecoveryRequest]) (*connect.Response[controlv1.GetRecoveryResponse], error) {
+func (s OrchestratorService) GetRecovery(ctx context.Context, req *connect.Request[controlv1.GetRecoveryRequest]) (*connect.Response[controlv1.GetRecoveryResponse], error) {
 	e, err := s.Journal.Entry(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
 	}
-	spec, ok := specOf(e.Record)
+	spec, ok := recoverySpec(e.Record)
 	if !ok {
 		return nil, errcode.New(errcode.RecordMissing, "recovery", req.Msg.GetId())
 	}
-	decided, _, err := s.Topo.Policy(ctx)
+	orchPolicy, _, err := s.Topo.Policy(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetRecoveryResponse{Recovery: summary(e, spec, decided), Workflow: e.Record, Statements: spec.GetStatements()}), nil
+	return connect.NewResponse(&controlv1.GetRecoveryResponse{Recovery: summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements()}), nil
 }
 
 // AllowRecovery implements the API.
-func (s Service) AllowRecovery(ctx context.Context, req *connect.Request[controlv1.AllowRecoveryRequest]) (*connect.Response[controlv1.AllowRecoveryResponse], error) {
+func (s OrchestratorService) AllowRecovery(ctx context.Context, req *connect.Request[controlv1.AllowRecoveryRequest]) (*connect.Response[controlv1.AllowRecoveryResponse], error) {
 	keyspace, shard := req.Msg.GetKeyspace(), req.Msg.GetShard()
 	if id := req.Msg.GetId(); id != "" {
 		w, err := s.Journal.Get(ctx, id)
 		if err != nil {
 			return nil, err
 		}
-		spec, ok := specOf(w)
+		spec, ok := recoverySpec(w)
 		if !ok {
 			return nil, errcode.New(errcode.RecordMissing, "recovery", id)
 		}
 		if w.GetState() != workflowv1.State_STATE_FAILED {
-			return nil, errcode.New(errcode.RefusedByState, "recovery "+id+" is "+workflow.StateWord(w.GetState())+": only one that failed stands in the way of the next")
+			return nil, errcode.New(errcode.RefusedByState, "recovery "+id+" is "+workflow.StateName(w.GetState())+": only a failed recovery needs to be acknowledged")
 		}
 		keyspace, shard = spec.GetKeyspace(), spec.GetShard()
 	}
-	if _, err := s.scope(ctx, &orchv1.Scope{Keyspace: &keyspace, Shard: &shard}); err != nil {
+	if _, err := s.checkScope(ctx, &orchv1.Scope{Keyspace: &keyspace, Shard: &shard}); err != nil {
 		return nil, err
 	}
 	all, err := s.recoveries(ctx, keyspace)
 	if err != nil {
 		return nil, err
 	}
-	failed := slices.DeleteFunc(all, func(r recovered) bool {
+	failed := slices.DeleteFunc(all, func(r recoveryEntry) bool {
 		return r.GetShard() != shard || r.GetState() != workflowv1.State_STATE_FAILED || r.GetCleared()
 	})
 	if len(failed) == 0 {
-		return nil, errcode.New(errcode.RefusedByState, "no recovery of "+keyspace+"/"+shard+" has failed since the last was allowed")
+		return nil, errcode.New(errcode.RefusedByState, "no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
 	}
 	now, newest := s.Now(), int64(0)
 	for _, r := range failed {
 		newest = max(newest, r.revision)
 		if ended := r.GetEndedAt().AsTime(); !now.After(ended) {
-			now = ended.Add(time.Millisecond) // nodes of older releases compare times, and the clock of the one that wrote it is ahead
+			now = ended.Add(time.Millisecond) // older releases compare times, and the writer's clock is ahead
 		}
 	}
 	var cleared *orchv1.Clearance
 	err = s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
-		cleared, err = policy.Clear(p, keyspace, shard, req.Msg.GetBy(), newest, now)
+		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, now)
 		return err
 	})
 	if err != nil {
@@ -212,11 +212,11 @@ func (s Service) AllowRecovery(ctx context.Context, req *connect.Request[control
 	for _, r := range failed {
 		r.Cleared = proto.Bool(true)
 	}
-	return connect.NewResponse(&controlv1.AllowRecoveryResponse{Clearance: cleared, Recoveries: shown(failed)}), nil
+	return connect.NewResponse(&controlv1.AllowRecoveryResponse{Clearance: cleared, Recoveries: recoveryProtos(failed)}), nil
 }
 
-// known is a timestamp, or nil for the zero time.
-func known(t time.Time) *timestamppb.Timestamp {
+// timestampOrNil converts t to a timestamp, or to nil if t is zero.
+func timestampOrNil(t time.Time) *timestamppb.Timestamp {
 	if t.IsZero() {
 		return nil
 	}

@@ -1,8 +1,3 @@
-// Package orchestration answers the part of control's API that is about the orchestrator: recoveries, findings, and what people have
-// decided about both.
-//
-// It decides nothing: what is found is known by package loop, what was done by the journal, and the rules for what people may decide are
-// in package policy.
 package orchestration
 
 import (
@@ -14,20 +9,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Looks is what this node makes of each shard; loop.Loop has it.
-type Looks interface {
+// ShardAnalyses provides this node's latest analysis of each shard. orch.Orchestrator implements it.
+type ShardAnalyses interface {
 	Shard(keyspace, shard string) (loop.View, bool)
 }
 
-// Service answers OrchestratorService.
-type Service struct {
+// OrchestratorService implements the API for findings, recoveries and recovery policy. It reads findings from the orchestrator and recoveries from the journal. Package policy validates policy changes.
+type OrchestratorService struct {
 	// Node is this control node's name.
 	Node    string
 	Topo    *topo.Topo
 	Journal *run.Journal
-	// Looks is nil in a node that does not look.
-	Looks Looks
-	// Keyspaces are the records as this node last read them; fleet.Fleet has it.
+	// Analyses is nil if this node runs no orchestrator.
+	Analyses ShardAnalyses
+	// Keyspaces returns this node's cached topology records, normally from discovery.Fleet.
 	Keyspaces func() map[string]*topo.KeyspaceView
 	Now       func() time.Time
 	Log       *slog.Logger

@@ -16,55 +16,55 @@ import (
 )
 
 // ListStreams implements the API.
-func (s Service) ListStreams(ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {
-	list, err := s.Rows.Topo.Movements(ctx)
+func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {
+	list, err := s.Migrate.Topo.Movements(ctx)
 	if id := req.Msg.GetWorkflow(); id != "" && err == nil {
-		if _, err = s.known(ctx, id); err != nil {
+		if _, err = s.migrationWorkflow(ctx, id); err != nil {
 			return nil, err
 		}
 	}
 	out := &controlv1.ListStreamsResponse{}
 	for _, m := range list {
-		one := req.Msg.GetWorkflow() == m.GetWorkflow()
-		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED || req.Msg.GetWorkflow() != "" && !one {
+		selected := req.Msg.GetWorkflow() == m.GetWorkflow()
+		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED || req.Msg.GetWorkflow() != "" && !selected {
 			continue
 		}
 		for i, e := range m.GetSources() {
-			stream := &controlv1.WorkflowStream{Workflow: m.Workflow, Source: s.stream(ctx, m, e), Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING)}
-			if one {
+			stream := &controlv1.WorkflowStream{Workflow: m.Workflow, Source: s.sourceStream(ctx, m, e), Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING)}
+			if selected {
 				targets, err := move.TargetsOf(m, i)
 				if err != nil {
 					return nil, err
 				}
 				for _, t := range targets {
-					stream.Targets = append(stream.Targets, s.target(ctx, m.GetTargets()[t], move.StreamID(m, i)))
+					stream.Targets = append(stream.Targets, s.targetStream(ctx, m.GetTargets()[t], move.StreamID(m, i)))
 				}
 			}
 			out.Streams = append(out.Streams, stream)
 		}
 	}
-	return answer(out, err)
+	return respond(out, err)
 }
 
-// target is what a target remembers of a stream, or why that is not known.
-func (s Service) target(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
+// targetStream returns the stream position stored on a target shard, or the reason why it is unavailable.
+func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
 	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
 	err := func() error {
-		p, err := servers.Find(ctx, s.Rows.Topo, e.GetKeyspace(), e.GetShard())
+		p, err := servers.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
 		if err != nil {
 			return err
 		}
-		conn, err := servers.Dial(ctx, p.Tablet, s.Rows.Login)
+		conn, err := servers.Dial(ctx, p.Tablet, s.Migrate.Login)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+		_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 		if err != nil {
 			return err
 		}
 		if len(rows) != 1 {
-			return fmt.Errorf("it knows nothing of the stream %s", id)
+			return fmt.Errorf("the target has no record of stream %s", id)
 		}
 		epoch, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
 		out.Epoch, out.Position = &epoch, proto.String(rows[0][1].String())
@@ -77,14 +77,14 @@ func (s Service) target(ctx context.Context, e *reshardv1.MovementEnd, id string
 }
 
 // FindLeftovers implements the API.
-func (s Service) FindLeftovers(ctx context.Context, req *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error) {
-	found, unknown, err := leftovers.Find(ctx, s.Rows)
+func (s ReshardService) FindLeftovers(ctx context.Context, req *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error) {
+	found, unknown, err := leftovers.Find(ctx, s.Migrate)
 	if err != nil {
 		return nil, err
 	}
 	out := &controlv1.FindLeftoversResponse{Unknown: unknown}
 	for _, l := range found {
-		msg := &controlv1.Leftover{Kind: &l.Kind, Where: &l.Where, What: &l.What, Cure: &l.Cure}
+		msg := &controlv1.Leftover{Kind: &l.Kind, Where: &l.Where, What: &l.What, Cure: &l.Hint}
 		if req.Msg.GetRemove() && l.Remove != nil {
 			err := l.Remove(ctx)
 			if msg.Removed = proto.Bool(err == nil); err != nil {
@@ -93,5 +93,5 @@ func (s Service) FindLeftovers(ctx context.Context, req *connect.Request[control
 		}
 		out.Leftovers = append(out.Leftovers, msg)
 	}
-	return answer(out, nil)
+	return respond(out, nil)
 }

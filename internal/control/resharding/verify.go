@@ -17,8 +17,8 @@ import (
 	"connectrpc.com/connect"
 )
 
-// Verify begins to compare the tables of a keyspace's replicas with those of their primaries.
-func Verify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest) (*controlv1.VerifyResponse, error) {
+// StartVerify starts a workflow that compares the tables of a keyspace's replicas with their primaries.
+func StartVerify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest) (*controlv1.VerifyResponse, error) {
 	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}
 	path := m.GetKeyspace()
 	if m.GetShard() != "" {
@@ -29,7 +29,7 @@ func Verify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *control
 		path += "/" + m.GetShard()
 	}
 	w, err := workflows.Begin(ctx, run.Request{
-		ID: run.NewID(m.GetKeyspace(), verify.Kind, time.Now()), Kind: verify.Kind, Title: "comparison of " + path, Spec: spec,
+		ID: run.NewID(m.GetKeyspace(), verify.Kind, time.Now()), Kind: verify.Kind, Title: "verify " + path, Spec: spec,
 		Claims: []string{"comparison of " + path}, By: m.GetBy(),
 	})
 	if err != nil {
@@ -39,30 +39,30 @@ func Verify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *control
 }
 
 // BackfillLookup implements the API.
-func (s Service) BackfillLookup(ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error) {
+func (s ReshardService) BackfillLookup(ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error) {
 	m := req.Msg
-	want := run.Request{
-		ID: run.NewID(m.GetKeyspace(), backfill.Kind, time.Now()), Kind: backfill.Kind, Title: "the table of lookup vindex " + m.GetVindex() + " is filled",
+	request := run.Request{
+		ID: run.NewID(m.GetKeyspace(), backfill.Kind, time.Now()), Kind: backfill.Kind, Title: "backfill the " + m.GetVindex() + " lookup vindex",
 		Spec: &reshardv1.BackfillSpec{Keyspace: m.Keyspace, Vindex: m.Vindex}, Claims: []string{"vindex " + m.GetKeyspace() + "." + m.GetVindex()}, By: m.GetBy(),
 	}
 	if m.GetDryRun() {
-		list, err := s.Workflows.DryRun(ctx, want)
-		return answer(&controlv1.BackfillLookupResponse{Steps: s.Steps(list)}, err)
+		list, err := s.Workflows.DryRun(ctx, request)
+		return respond(&controlv1.BackfillLookupResponse{Steps: s.Steps(list)}, err)
 	}
-	// Rows that streams bring have no lookup rows.
-	doc, err := s.Rows.Document(ctx, m.GetKeyspace())
+	// Claim the shards' rows to exclude migrations: rows that arrive through a stream get no lookup rows.
+	doc, err := s.Migrate.VSchemaDocument(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
-	home, _, ok := strings.Cut(strings.Trim(doc.Vindexes[m.GetVindex()].Params["table"], "`"), ".")
+	lookupKeyspace, _, ok := strings.Cut(strings.Trim(doc.Vindexes[m.GetVindex()].Params["table"], "`"), ".")
 	if !ok {
-		home = m.GetKeyspace()
+		lookupKeyspace = m.GetKeyspace()
 	}
-	_, _, rows, err := s.sides(ctx, m.GetKeyspace(), strings.Trim(home, "`"))
+	_, _, rowClaims, err := s.servingShards(ctx, m.GetKeyspace(), strings.Trim(lookupKeyspace, "`"))
 	if err != nil {
 		return nil, err
 	}
-	want.Claims = append(want.Claims, slices.Compact(slices.Sorted(slices.Values(rows)))...)
-	w, err := s.Workflows.Begin(ctx, want)
-	return answer(&controlv1.BackfillLookupResponse{Workflow: w}, err)
+	request.Claims = append(request.Claims, slices.Compact(slices.Sorted(slices.Values(rowClaims)))...)
+	w, err := s.Workflows.Begin(ctx, request)
+	return respond(&controlv1.BackfillLookupResponse{Workflow: w}, err)
 }

@@ -1,8 +1,3 @@
-// Package upgrade says, from the releases that the parts of a real cluster are of, what may be upgraded next, what is too far apart, and
-// which analyses work in part only because agents do not report what they look at.
-//
-// It is pure and it only advises. That an unknown release or fact changes nothing about what the orchestrator may do is the business of
-// package analysis; here it is only made visible.
 package upgrade
 
 import (
@@ -20,86 +15,86 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Releases that work together: a cluster is upgraded from one minor release to the next, and agents may be one more behind.
+// Supported version skew in minor releases. A cluster is upgraded one minor release at a time, and agents may lag by one more.
 const (
 	maxControlBehind = 1
 	maxAgentBehind   = 2
 )
 
-// The kinds of parts.
+// Component kinds.
 const (
-	Control = "control"
-	Agent   = "agent"
-	Server  = "server"
+	KindControl = "control"
+	KindAgent   = "agent"
+	KindServer  = "server"
 )
 
-// Node is a control node that has registered, as those of 0.1.0 do not.
+// Node is a control node registered in the topology. Nodes of release 0.1.0 do not register.
 type Node struct {
 	Name, Release string
 	Capabilities  []string
 }
 
-// Tablet is a tablet as it reports itself.
+// Tablet describes a tablet for the upgrade check.
 type Tablet struct {
 	Alias string
-	// Shard is KEYSPACE/SHARD; Primary says that the shard's record names this tablet.
+	// Shard is KEYSPACE/SHARD. Primary is true if the shard record names this tablet as primary.
 	Shard   string
 	Primary bool
-	// Well says that the shard and the tablet are well, so that its agent may be started again.
-	Well bool
-	// Status is nil if nobody has heard of the agent lately; Server is the version of its server, as far as the record or the status say.
+	// Healthy is true if both the shard and the tablet are healthy, so that the agent can be restarted safely.
+	Healthy bool
+	// Status is nil if the agent has not reported recently. Server is the MySQL version from the status or the tablet record.
 	Status *tabletv1.FullStatus
 	Server string
 }
 
-// release is that of the agent; empty if it is not known.
+// release returns the agent's release, or "" if it is unknown.
 func (t Tablet) release() string { return t.Status.GetAgentVersion() }
 
-// Need is an analysis with the facts that it looks at, by the names that package analysis gives them.
-type Need struct {
+// AnalysisNeeds lists the facts that an analysis uses, under their names in package analysis.
+type AnalysisNeeds struct {
 	Code  string
 	Facts []string
 }
 
-// Cluster is what there is.
+// Cluster is the input of PlanUpgrade.
 type Cluster struct {
 	Nodes   []Node
 	Tablets []Tablet
-	Needs   []Need
+	Needs   []AnalysisNeeds
 }
 
-// Skew is two parts that are too far apart.
+// Skew is a version difference between components.
 type Skew struct {
-	// Scope is the part or the shard.
-	Scope, Message, Cure string
-	// Serious says that nobody has tried how this works.
-	Serious bool
+	// Scope names the affected component or shard.
+	Scope, Message, Hint string
+	// Unsupported is true if the combination of versions is untested.
+	Unsupported bool
 }
 
-// Look looks at a cluster.
-func Look(c Cluster) (*controlv1.Upgrade, []Skew) {
+// PlanUpgrade returns the upgrade advice and the version skews of a cluster.
+func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 	newest := c.newest()
-	out := &controlv1.Upgrade{Newest: proto.String(newest), Parts: c.parts(), Next: c.next(newest), Blind: c.blind(newest)}
-	out.Unseen = append(out.Unseen, "gateways do not register, nor do control nodes of 0.1.0: see pelorus_build_info at /metrics of each")
+	out := &controlv1.Upgrade{Newest: proto.String(newest), Parts: c.components(), Next: c.nextSteps(newest), Blind: c.limitedAnalyses(newest)}
+	out.Unseen = append(out.Unseen, "the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in their /metrics")
 	for _, n := range c.Nodes {
-		if parse(n.Release) == nil {
+		if parseRelease(n.Release) == nil {
 			out.Unseen = append(out.Unseen, "the release of control node "+n.Name)
 		}
 	}
-	var silent []string
+	var unknown []string
 	for _, t := range c.Tablets {
-		if parse(t.release()) == nil {
-			silent = append(silent, t.Alias)
+		if parseRelease(t.release()) == nil {
+			unknown = append(unknown, t.Alias)
 		}
 	}
-	if len(silent) > 0 {
-		out.Unseen = append(out.Unseen, "the releases of the agents of "+some(silent))
+	if len(unknown) > 0 {
+		out.Unseen = append(out.Unseen, "the agent releases of "+abbreviateList(unknown))
 	}
-	return out, append(c.skews(newest), c.servers()...)
+	return out, append(c.skews(newest), c.serverSkews()...)
 }
 
-// parse reads MAJOR.MINOR.PATCH; nil if that is not its form.
-func parse(release string) []int {
+// parseRelease parses MAJOR.MINOR.PATCH. It returns nil for any other form.
+func parseRelease(release string) []int {
 	parts := strings.Split(release, ".")
 	if len(parts) != 3 {
 		return nil
@@ -115,41 +110,41 @@ func parse(release string) []int {
 	return out
 }
 
-// older says whether a release is known and older than another one.
-func older(a, b string) bool {
-	x, y := parse(a), parse(b)
+// isOlder reports whether both releases are known and a is older than b.
+func isOlder(a, b string) bool {
+	x, y := parseRelease(a), parseRelease(b)
 	return x != nil && y != nil && slices.Compare(x, y) < 0
 }
 
-// behind is how many minor releases a is behind b; of another major release it is one too many.
-func behind(a, b string, most int) (int, bool) {
-	x, y := parse(a), parse(b)
+// releasesBehind returns how many minor releases a is behind b. A different major release counts as limit+1.
+func releasesBehind(a, b string, limit int) (int, bool) {
+	x, y := parseRelease(a), parseRelease(b)
 	switch {
 	case x == nil || y == nil:
 		return 0, false
 	case x[0] != y[0]:
-		return most + 1, true
+		return limit + 1, true
 	}
 	return y[1] - x[1], true
 }
 
 func (c Cluster) newest() string {
 	newest := ""
-	see := func(release string) {
-		if parse(release) != nil && (newest == "" || older(newest, release)) {
+	consider := func(release string) {
+		if parseRelease(release) != nil && (newest == "" || isOlder(newest, release)) {
 			newest = release
 		}
 	}
 	for _, n := range c.Nodes {
-		see(n.Release)
+		consider(n.Release)
 	}
 	for _, t := range c.Tablets {
-		see(t.release())
+		consider(t.release())
 	}
 	return newest
 }
 
-func (c Cluster) parts() []*controlv1.Part {
+func (c Cluster) components() []*controlv1.Part {
 	var out []*controlv1.Part
 	add := func(kind, name, release string, capabilities []string) {
 		p := &controlv1.Part{Kind: &kind, Name: &name}
@@ -162,28 +157,28 @@ func (c Cluster) parts() []*controlv1.Part {
 		out = append(out, p)
 	}
 	for _, n := range c.Nodes {
-		add(Control, n.Name, n.Release, n.Capabilities)
+		add(KindControl, n.Name, n.Release, n.Capabilities)
 	}
 	for _, t := range c.Tablets {
-		add(Agent, t.Alias, t.release(), t.Status.GetCapabilities().GetNames())
+		add(KindAgent, t.Alias, t.release(), t.Status.GetCapabilities().GetNames())
 	}
 	return out
 }
 
-// next lists what is older than the newest: what must be well first, the agents of replicas, those of primaries, control nodes.
-func (c Cluster) next(newest string) []*controlv1.UpgradeStep {
+// nextSteps lists the outdated components in upgrade order: unhealthy tablets to repair first, replica agents, primary agents, then control nodes.
+func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 	var out []*controlv1.UpgradeStep
 	add := func(kind string, names []string, advice string) {
 		if len(names) > 0 {
 			out = append(out, &controlv1.UpgradeStep{Kind: &kind, Names: names, Advice: &advice})
 		}
 	}
-	var replicas, primaries, unwell, nodes []string
+	var replicas, primaries, unhealthy, nodes []string
 	for _, t := range c.Tablets {
 		switch {
-		case !older(t.release(), newest):
-		case !t.Well:
-			unwell = append(unwell, t.Alias)
+		case !isOlder(t.release(), newest):
+		case !t.Healthy:
+			unhealthy = append(unhealthy, t.Alias)
 		case t.Primary:
 			primaries = append(primaries, t.Alias)
 		default:
@@ -191,42 +186,42 @@ func (c Cluster) next(newest string) []*controlv1.UpgradeStep {
 		}
 	}
 	for _, n := range c.Nodes {
-		if older(n.Release, newest) {
+		if isOlder(n.Release, newest) {
 			nodes = append(nodes, n.Name)
 		}
 	}
-	add(Agent, unwell, "mend these tablets or their shards first: an agent that is started anew while its shard is unwell takes evidence away")
-	add(Agent, replicas, "start the agents of these replicas with the program of "+newest+", one per shard at a time, the next when `pelorus status` shows the shard as ok; their servers run on")
-	add(Agent, primaries, "start the agents of these primaries with the program of "+newest+", one at a time, each at once after the old one has ended; statements run on meanwhile")
-	add(Control, nodes, "start these control nodes with the program of "+newest+", one at a time, after all agents and gateways")
+	add(KindAgent, unhealthy, "repair these tablets or their shards first: restarting an agent in an unhealthy shard discards evidence that recovery needs")
+	add(KindAgent, replicas, "restart the agents of these replicas with release "+newest+", one per shard at a time, waiting until `pelorus status` shows the shard as ok; their MySQL servers keep running")
+	add(KindAgent, primaries, "restart the agents of these primaries with release "+newest+", one at a time, starting each as soon as the old one has exited; queries keep running")
+	add(KindControl, nodes, "restart these control nodes with release "+newest+", one at a time, after all agents and gateways")
 	return out
 }
 
-// skews are parts whose releases are farther apart than what is tried.
+// skews returns the components that are older than the newest release and marks those beyond the supported skew.
 func (c Cluster) skews(newest string) []Skew {
 	var out []Skew
-	judge := func(kind, name, release string, most int) {
-		n, ok := behind(release, newest, most)
+	check := func(kind, name, release string, limit int) {
+		n, ok := releasesBehind(release, newest, limit)
 		switch {
-		case !ok || n == 0 && !older(release, newest):
-		case n > most:
-			out = append(out, Skew{name, fmt.Sprintf("the %s is of release %s, and the newest part of the cluster of %s: %d releases apart are not supported", kind, release, newest, n),
-				"upgrade it: see what may be upgraded next", true})
+		case !ok || n == 0 && !isOlder(release, newest):
+		case n > limit:
+			out = append(out, Skew{name, fmt.Sprintf("the %s runs release %s and the newest component runs %s: a skew of %d releases is not supported", kind, release, newest, n),
+				"upgrade it, following the listed upgrade steps", true})
 		default:
-			out = append(out, Skew{name, fmt.Sprintf("the %s is of release %s, the newest part of the cluster of %s", kind, release, newest), "upgrade what is older when it suits", false})
+			out = append(out, Skew{name, fmt.Sprintf("the %s runs release %s and the newest component runs %s", kind, release, newest), "upgrade the older components when convenient", false})
 		}
 	}
 	for _, n := range c.Nodes {
-		judge("control node", n.Name, n.Release, maxControlBehind)
+		check("control node", n.Name, n.Release, maxControlBehind)
 	}
 	for _, t := range c.Tablets {
-		judge("agent", t.Alias, t.release(), maxAgentBehind)
+		check("agent", t.Alias, t.release(), maxAgentBehind)
 	}
 	return out
 }
 
-// servers are shards in which a replica may not follow its primary, or could not if another one reigned.
-func (c Cluster) servers() []Skew {
+// serverSkews returns the replicas whose server version cannot replicate from their primary's.
+func (c Cluster) serverSkews() []Skew {
 	shards := map[string][]Tablet{}
 	for _, t := range c.Tablets {
 		shards[t.Shard] = append(shards[t.Shard], t)
@@ -242,9 +237,9 @@ func (c Cluster) servers() []Skew {
 				continue
 			}
 			for _, t := range shards[shard] {
-				if replica, _, err := flavor.Detect(t.Server); err == nil && !replica.CanFollow(source) {
-					out = append(out, Skew{t.Alias, fmt.Sprintf("its server is %s and cannot follow %s of primary %s", replica, source, p.Alias),
-						"upgrade the servers of replicas before that of the primary: upgrade this one now", true})
+				if replica, _, err := flavor.Detect(t.Server); err == nil && !replica.CanReplicateFrom(source) {
+					out = append(out, Skew{t.Alias, fmt.Sprintf("its server, %s, cannot replicate from %s on primary %s", replica, source, p.Alias),
+						"upgrade this server now; replicas must be upgraded before their primary", true})
 				}
 			}
 		}
@@ -252,38 +247,37 @@ func (c Cluster) servers() []Skew {
 	return out
 }
 
-// some is a list of names, not all if there are many.
-func some(names []string) string {
-	const most = 8
-	if len(names) <= most {
+// abbreviateList joins names with commas and truncates a long list.
+func abbreviateList(names []string) string {
+	const limit = 8
+	if len(names) <= limit {
 		return strings.Join(names, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
-// blind lists the analyses that look at facts which some agents do not report. A field that an agent of the newest release leaves out without a reason
-// counts; of an older one, which gives no reasons, only what none of its release reports, since a primary has no source to speak of.
-func (c Cluster) blind(newest string) []*controlv1.BlindAnalysis {
+// limitedAnalyses lists the analyses that need facts which some agents do not report. For an agent of the newest release, any field that is absent without a reason counts as missing. Older agents give no reasons, and some fields depend on the role (a primary has no source). For them, a field counts only if no agent of that release reports it.
+func (c Cluster) limitedAnalyses(newest string) []*controlv1.BlindAnalysis {
 	facts := map[string]bool{}
 	for _, n := range c.Needs {
 		for _, f := range n.Facts {
 			facts[statusPath(f)] = true
 		}
 	}
-	missing := map[string][]string{} // by fact
-	reported := map[string]bool{}    // release and fact
-	heard := slices.DeleteFunc(slices.Clone(c.Tablets), func(t Tablet) bool { return t.Status == nil })
-	for _, t := range heard {
+	missing := map[string][]string{} // tablet aliases by fact
+	reported := map[string]bool{}    // keyed by release and fact
+	reporting := slices.DeleteFunc(slices.Clone(c.Tablets), func(t Tablet) bool { return t.Status == nil })
+	for _, t := range reporting {
 		for f := range facts {
-			if has(t.Status, f) == present {
+			if presenceOf(t.Status, f) == present {
 				reported[t.release()+" "+f] = true
 			}
 		}
 	}
-	for _, t := range heard {
+	for _, t := range reporting {
 		for f := range facts {
 			exact := t.release() == newest
-			if has(t.Status, f) == absent && (exact || !reported[t.release()+" "+f]) {
+			if presenceOf(t.Status, f) == absent && (exact || !reported[t.release()+" "+f]) {
 				missing[f] = append(missing[f], t.Alias)
 			}
 		}

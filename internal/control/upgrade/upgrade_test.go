@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// tablet is one of shop/-80, whose primary is the first: well, unless its release is empty; then nobody has heard of it.
+// tablet returns a healthy tablet of shop/-80; tablet 1 is the primary. With an empty release, its agent has not reported.
 func tablet(n int, release string) upgrade.Tablet {
-	t := upgrade.Tablet{Alias: fmt.Sprintf("zone1-10%d", n), Shard: "shop/-80", Primary: n == 1, Well: true, Server: "10.11.6-MariaDB"}
+	t := upgrade.Tablet{Alias: fmt.Sprintf("zone1-10%d", n), Shard: "shop/-80", Primary: n == 1, Healthy: true, Server: "10.11.6-MariaDB"}
 	if release != "" {
 		t.Status = &tabletv1.FullStatus{AgentVersion: &release, Capabilities: &tabletv1.Capabilities{Names: []string{"lease_1"}}}
 	}
@@ -30,55 +30,55 @@ func nodes(releases ...string) []upgrade.Node {
 	return out
 }
 
-func TestWhatIsNext(t *testing.T) {
+func TestUpgradeOrder(t *testing.T) {
 	tests := []struct {
-		name   string
-		nodes  []upgrade.Node
-		agents []string // releases
-		unwell []int    // tablets that are not well
-		newest string
-		next   []string // kind and names of each step
-		skews  []string // scope of each, with ! if it is serious
+		name      string
+		nodes     []upgrade.Node
+		agents    []string // releases
+		unhealthy []int    // tablet numbers
+		newest    string
+		next      []string // kind and names of each step
+		skews     []string // scopes, prefixed with ! if unsupported
 	}{
 		{"all the same", nodes("0.2.0", "0.2.0"), []string{"0.2.0", "0.2.0"}, nil, "0.2.0", nil, nil},
-		{"nothing that registers is newer", nil, []string{"0.1.0"}, nil, "0.1.0", nil, nil},
+		{"no registered component is newer", nil, []string{"0.1.0"}, nil, "0.1.0", nil, nil},
 		{"control went first", nodes("0.2.0"), []string{"0.1.0", "0.1.0", "0.1.0"}, nil, "0.2.0",
 			[]string{"agent zone1-102 zone1-103", "agent zone1-101"}, []string{"zone1-101", "zone1-102", "zone1-103"}},
 		{"one agent went first", nodes("0.2.0", "0.2.0"), []string{"0.2.0", "0.3.0", "0.2.0"}, nil, "0.3.0",
 			[]string{"agent zone1-103", "agent zone1-101", "control c1 c2"}, []string{"c1", "c2", "zone1-101", "zone1-103"}},
 		{"control is last", nodes("0.3.0", "0.2.0"), []string{"0.3.0", "0.3.0"}, nil, "0.3.0", []string{"control c2"}, []string{"c2"}},
-		{"one that is unwell waits", nodes("0.2.0"), []string{"0.2.0", "0.1.0", "0.1.0"}, []int{2}, "0.2.0",
+		{"unhealthy tablet is listed separately", nodes("0.2.0"), []string{"0.2.0", "0.1.0", "0.1.0"}, []int{2}, "0.2.0",
 			[]string{"agent zone1-102", "agent zone1-103"}, []string{"zone1-102", "zone1-103"}},
 		{"patches", nodes("0.2.1"), []string{"0.2.0", "0.2.1"}, nil, "0.2.1", []string{"agent zone1-101"}, []string{"zone1-101"}},
 		{"an agent two behind", nodes("0.4.0"), []string{"0.2.0"}, nil, "0.4.0", []string{"agent zone1-101"}, []string{"zone1-101"}},
 		{"an agent three behind", nodes("0.4.0"), []string{"0.1.0"}, nil, "0.4.0", []string{"agent zone1-101"}, []string{"!zone1-101"}},
 		{"a control node two behind", nodes("0.4.0", "0.2.0"), []string{"0.4.0"}, nil, "0.4.0", []string{"control c2"}, []string{"!c2"}},
 		{"another major release", nodes("1.0.0"), []string{"0.9.0"}, nil, "1.0.0", []string{"agent zone1-101"}, []string{"!zone1-101"}},
-		{"nobody knows", nodes("0.2.0", ""), []string{"", "development"}, nil, "0.2.0", nil, nil},
-		{"ten is more than nine", nodes("0.10.0"), []string{"0.9.0"}, nil, "0.10.0", []string{"agent zone1-101"}, []string{"zone1-101"}},
+		{"unknown releases", nodes("0.2.0", ""), []string{"", "development"}, nil, "0.2.0", nil, nil},
+		{"releases compare numerically", nodes("0.10.0"), []string{"0.9.0"}, nil, "0.10.0", []string{"agent zone1-101"}, []string{"zone1-101"}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			c := upgrade.Cluster{Nodes: tt.nodes}
 			for i, r := range tt.agents {
 				tab := tablet(i+1, r)
-				tab.Well = !slices.Contains(tt.unwell, i+1)
+				tab.Healthy = !slices.Contains(tt.unhealthy, i+1)
 				c.Tablets = append(c.Tablets, tab)
 			}
-			got, skews := upgrade.Look(c)
-			var next, apart []string
+			got, skews := upgrade.PlanUpgrade(c)
+			var next, skewed []string
 			for _, s := range got.GetNext() {
 				next = append(next, s.GetKind()+" "+strings.Join(s.GetNames(), " "))
 			}
 			for _, s := range skews {
 				scope := s.Scope
-				if s.Serious {
+				if s.Unsupported {
 					scope = "!" + scope
 				}
-				apart = append(apart, scope)
+				skewed = append(skewed, scope)
 			}
-			if got.GetNewest() != tt.newest || !slices.Equal(next, tt.next) || !slices.Equal(apart, tt.skews) {
-				t.Errorf("newest %s, next %q, apart %q", got.GetNewest(), next, apart)
+			if got.GetNewest() != tt.newest || !slices.Equal(next, tt.next) || !slices.Equal(skewed, tt.skews) {
+				t.Errorf("newest %s, next %q, skews %q", got.GetNewest(), next, skewed)
 			}
 			if len(got.GetParts()) != len(tt.nodes)+len(tt.agents) {
 				t.Errorf("%d parts", len(got.GetParts()))
@@ -87,14 +87,14 @@ func TestWhatIsNext(t *testing.T) {
 	}
 }
 
-func TestUnseen(t *testing.T) {
+func TestUnknownReleases(t *testing.T) {
 	c := upgrade.Cluster{Nodes: nodes("0.2.0", "")}
 	for i := range 10 {
 		c.Tablets = append(c.Tablets, tablet(i, ""))
 	}
-	got, _ := upgrade.Look(c)
+	got, _ := upgrade.PlanUpgrade(c)
 	text := strings.Join(got.GetUnseen(), "\n")
-	for _, want := range []string{"gateways do not register, nor do control nodes of 0.1.0", "control node c2", "zone1-100, ", "and 2 more"} {
+	for _, want := range []string{"gateways and of 0.1.0 control nodes, which do not register", "control node c2", "zone1-100, ", "and 2 more"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)
 		}
@@ -104,22 +104,21 @@ func TestUnseen(t *testing.T) {
 	}
 }
 
-func TestServers(t *testing.T) {
+func TestServerVersionSkew(t *testing.T) {
 	c := upgrade.Cluster{Tablets: []upgrade.Tablet{tablet(1, ""), tablet(2, ""), tablet(3, "")}}
 	c.Tablets[0].Server, c.Tablets[2].Server = "11.4.2-MariaDB", "11.4.3-MariaDB"
-	if _, skews := upgrade.Look(c); len(skews) != 1 || skews[0].Scope != "zone1-102" || !strings.Contains(skews[0].Message, "zone1-101") {
+	if _, skews := upgrade.PlanUpgrade(c); len(skews) != 1 || skews[0].Scope != "zone1-102" || !strings.Contains(skews[0].Message, "zone1-101") {
 		t.Errorf("%v", skews)
 	}
-	c.Tablets[0].Server = "" // nobody knows
-	if _, skews := upgrade.Look(c); len(skews) != 0 {
+	c.Tablets[0].Server = "" // unknown version
+	if _, skews := upgrade.PlanUpgrade(c); len(skews) != 0 {
 		t.Errorf("%v", skews)
 	}
 }
 
-// TestBlind hides facts: of an agent of the newest release each that is absent without a reason counts, of older ones those that none of
-// their release reports.
-func TestBlind(t *testing.T) {
-	needs := []upgrade.Need{
+// TestLimitedAnalyses hides status fields. For agents of the newest release, every unexplained absence counts. For older agents, only fields that no agent of that release reports count.
+func TestLimitedAnalyses(t *testing.T) {
+	needs := []upgrade.AnalysisNeeds{
 		{"disk_stalled", []string{"server.disk_blocked_for", "primary", "replica's server.disk_free_bytes"}},
 		{"lagging", []string{"replica's lag.heartbeat_lag"}},
 		{"isolated", []string{"agent contact", "lease"}},
@@ -135,14 +134,14 @@ func TestBlind(t *testing.T) {
 		}
 		return s
 	}
-	blind := func(list ...*tabletv1.FullStatus) string {
+	limited := func(list ...*tabletv1.FullStatus) string {
 		c := upgrade.Cluster{Nodes: nodes("0.2.0"), Needs: needs}
 		for i, s := range list {
 			tab := tablet(i+1, "")
 			tab.Status = s
 			c.Tablets = append(c.Tablets, tab)
 		}
-		got, _ := upgrade.Look(c)
+		got, _ := upgrade.PlanUpgrade(c)
 		var out []string
 		for _, b := range got.GetBlind() {
 			out = append(out, b.GetCode()+": "+strings.Join(b.GetTablets(), ",")+" lack "+strings.Join(b.GetFacts(), ","))
@@ -156,23 +155,23 @@ func TestBlind(t *testing.T) {
 		got  string
 		want string
 	}{
-		{"all is reported or explained", blind(status("0.2.0", nil), status("0.2.0", nil)), ""},
-		{"nobody is heard", blind(nil, nil), ""},
-		{"a field is hidden", blind(status("0.2.0", nil), status("0.2.0", noDisk)), "disk_stalled: zone1-102 lack server.disk_free_bytes"},
-		{"one that does not replicate", blind(status("0.2.0", func(s *tabletv1.FullStatus) {
+		{"all is reported or explained", limited(status("0.2.0", nil), status("0.2.0", nil)), ""},
+		{"no agent has reported", limited(nil, nil), ""},
+		{"a field is hidden", limited(status("0.2.0", nil), status("0.2.0", noDisk)), "disk_stalled: zone1-102 lack server.disk_free_bytes"},
+		{"replication is not configured", limited(status("0.2.0", func(s *tabletv1.FullStatus) {
 			s.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), ""},
-		{"one that does not say whether it replicates", blind(status("0.2.0", func(s *tabletv1.FullStatus) {
+		{"replication state is not reported", limited(status("0.2.0", func(s *tabletv1.FullStatus) {
 			s.Replication = &tabletv1.ReplicationStatus{}
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), "lagging: zone1-101 lack lag.heartbeat_lag"},
-		{"peers are hidden", blind(status("0.2.0", func(s *tabletv1.FullStatus) { s.Peers = nil })), "isolated: zone1-101 lack peers"},
-		{"an agent that explains nothing", blind(status("0.2.0", silent)),
+		{"peers are hidden", limited(status("0.2.0", func(s *tabletv1.FullStatus) { s.Peers = nil })), "isolated: zone1-101 lack peers"},
+		{"an agent that explains nothing", limited(status("0.2.0", silent)),
 			"disk_stalled: zone1-101 lack server.disk_blocked_for; lagging: zone1-101 lack lag.heartbeat_lag; paused: zone1-101 lack host.paused_for"},
-		{"older ones, of which one reports it", blind(
+		{"older agents, one of which reports the field", limited(
 			status("0.1.0", silent),
 			status("0.1.0", func(s *tabletv1.FullStatus) {
 				s.Unknowns, s.Lag, s.Host = nil, &tabletv1.LagStatus{}, &tabletv1.HostStatus{}
@@ -186,14 +185,14 @@ func TestBlind(t *testing.T) {
 	}
 }
 
-// TestFactsAreFields holds the names of facts against the definition of the status: a fact that is renamed would never count as missing.
+// TestFactsAreFields checks fact names against the status proto. A renamed fact would otherwise never count as missing.
 func TestFactsAreFields(t *testing.T) {
 	fields, others := 0, map[string]bool{}
 	empty := "0.2.0"
-	for _, row := range analysis.Table() {
+	for _, row := range analysis.Rules() {
 		for _, f := range row.Needs {
-			c := upgrade.Cluster{Nodes: nodes("0.2.0"), Needs: []upgrade.Need{{Code: "x", Facts: []string{f}}}, Tablets: []upgrade.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}}}
-			if got, _ := upgrade.Look(c); len(got.GetBlind()) > 0 {
+			c := upgrade.Cluster{Nodes: nodes("0.2.0"), Needs: []upgrade.AnalysisNeeds{{Code: "x", Facts: []string{f}}}, Tablets: []upgrade.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}}}
+			if got, _ := upgrade.PlanUpgrade(c); len(got.GetBlind()) > 0 {
 				fields++
 			} else {
 				others[f] = true
@@ -205,7 +204,7 @@ func TestFactsAreFields(t *testing.T) {
 	}
 	for f := range others {
 		if strings.Contains(f, ".") {
-			t.Errorf("fact %q has the form of a field, and there is none", f)
+			t.Errorf("fact %q looks like a field path, but no such field exists", f)
 		}
 	}
 }

@@ -1,6 +1,3 @@
-// Package vschemas compiles the vschemas of all keyspaces as the topology has them, and finds what a change of one would break.
-//
-// It changes nothing. What a vschema means is known by sql/vschema.
 package vschemas
 
 import (
@@ -12,8 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Inputs is what all keyspaces bring to the compiled vschema.
-func Inputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input, error) {
+// VSchemaInputs reads the vschema and the serving shards of every keyspace.
+func VSchemaInputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input, error) {
 	names, err := tp.Keyspaces(ctx)
 	if err != nil {
 		return nil, err
@@ -39,9 +36,9 @@ func Inputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input, error
 	return out, nil
 }
 
-// Compile compiles the vschemas as they are now. Parts of the result may be broken, and say so themselves.
-func Compile(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, error) {
-	in, err := Inputs(ctx, tp)
+// CompileVSchemas compiles the current vschemas. Invalid parts of the result carry their own errors.
+func CompileVSchemas(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, error) {
+	in, err := VSchemaInputs(ctx, tp)
 	if err != nil {
 		return nil, err
 	}
@@ -53,9 +50,8 @@ func Compile(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, error) {
 	return out, nil
 }
 
-// NewProblems compiles the vschema as it is and as it would be. What is wrong with the changed part itself, whose problems begin with own, is refused, and
-// what the change would break elsewhere; what was broken before does not stand in the way of a repair.
-func NewProblems(before, after map[string]vschema.Input, rulesBefore, rulesAfter, own string) error {
+// CheckVSchemaChange compiles the vschemas before and after a change. It returns all problems in the changed part, whose messages start with changedPrefix, and any new problems elsewhere. Existing problems elsewhere are ignored so that they cannot block a repair.
+func CheckVSchemaChange(before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string) error {
 	known := make(map[string]bool)
 	_, problems := vschema.NewCluster(before, rulesBefore, 0)
 	for _, p := range problems {
@@ -64,7 +60,7 @@ func NewProblems(before, after map[string]vschema.Input, rulesBefore, rulesAfter
 	_, problems = vschema.NewCluster(after, rulesAfter, 0)
 	var errs []error
 	for _, p := range problems {
-		if !known[p.Error()] || strings.HasPrefix(p.Error(), own) {
+		if !known[p.Error()] || strings.HasPrefix(p.Error(), changedPrefix) {
 			errs = append(errs, p)
 		}
 	}

@@ -1,8 +1,6 @@
-// Package ports reserves TCP ports of 127.0.0.1 among the commands and tests of one user. A port that is free now may be taken
-// before its process listens, so whoever chooses one locks it until then; and the port of a process that is stopped for
-// a while stays claimed by the file that describes its cluster.
+// Package ports coordinates TCP ports on 127.0.0.1 among one user's commands and tests. A free port could be taken before its process starts listening, so the caller locks it until then. A cluster's state file can also claim a port, which keeps it reserved while the process is stopped.
 //
-// It binds nothing, and it cannot keep programs that do not ask it away: it can only say who they are.
+// Reservations are advisory. Other programs can still bind a reserved port; ListenerPID identifies them.
 package ports
 
 import (
@@ -19,16 +17,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// maxClaim bounds what is read of a claim: the path of a file.
-const maxClaim = 4096
+// maxClaimBytes limits the size of a claim, which is a file path.
+const maxClaimBytes = 4096
 
-// Lock is a reserved port. Close gives it back.
+// Lock is a reserved port. Close releases it.
 type Lock struct{ held *filelock.Lock }
 
-// Close gives the port back; the process that was started on it listens by now.
+// Close releases the lock. Call it once the process is listening on the port.
 func (l *Lock) Close() error { return l.held.Unlock() }
 
-// Claim keeps the port, after Close too, for whoever owns the file, as long as that exists.
+// Claim keeps the port reserved after Close, for as long as the file at path owner exists.
 func (l *Lock) Claim(owner string) error {
 	if err := l.held.File.Truncate(0); err != nil {
 		return fmt.Errorf("claim a port: %w", err)
@@ -39,11 +37,11 @@ func (l *Lock) Claim(owner string) error {
 	return nil
 }
 
-// Owner is the file that claims the port, "" if nobody does.
+// Owner returns the file that claims the port, or "" if the port is unclaimed.
 func (l *Lock) Owner() string {
-	b := make([]byte, maxClaim)
+	b := make([]byte, maxClaimBytes)
 	n, err := l.held.File.ReadAt(b, 0)
-	if n == 0 || n == maxClaim && err == nil {
+	if n == 0 || n == maxClaimBytes && err == nil {
 		return ""
 	}
 	owner := string(b[:n])
@@ -53,65 +51,63 @@ func (l *Lock) Owner() string {
 	return owner
 }
 
-// Reserve locks a port if it is free and nobody else has locked it, whoever claims it.
+// Reserve locks a port if it is free and not locked. It ignores claims.
 func Reserve(port int) (*Lock, bool) {
 	l, ok := lock(port)
-	if ok && !free(port) {
+	if ok && !isFree(port) {
 		l.Close()
 		return nil, false
 	}
 	return l, ok
 }
 
-// ReserveUnclaimed is Reserve for a port that nobody claims, for those who have no wish for a certain one.
+// ReserveUnclaimed is like Reserve but fails for a claimed port. Use it when any port will do.
 func ReserveUnclaimed(port int) (*Lock, bool) {
 	l, ok := lock(port)
-	if ok && (l.Owner() != "" || !free(port)) {
+	if ok && (l.Owner() != "" || !isFree(port)) {
 		l.Close()
 		return nil, false
 	}
 	return l, ok
 }
 
-// Usable says why no port can be reserved, whichever it is.
-func Usable() error {
-	_, err := directory()
+// CheckLockDir returns an error if the lock directory is unusable, in which case no port can be reserved.
+func CheckLockDir() error {
+	_, err := lockDir()
 	return err
 }
 
-// directory is where the locks and claims of this user are. Others may make files where it is too: to write into what they have made would
-// let them choose the files.
-func directory() (string, error) {
+// lockDir returns the directory of this user's locks and claims. Its parent is world-writable, so ownership is checked: another user who created it could redirect writes to arbitrary files.
+func lockDir() (string, error) {
 	dir := filepath.Join(os.TempDir(), fmt.Sprintf("pelorus-ports-%d", os.Geteuid()))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", fmt.Errorf("make the directory for locks of ports: %w", err)
+		return "", fmt.Errorf("create the port lock directory: %w", err)
 	}
 	var st unix.Stat_t
 	if err := unix.Lstat(dir, &st); err != nil {
-		return "", fmt.Errorf("look whose directory the locks of ports are in: %w", err)
+		return "", fmt.Errorf("check the owner of the port lock directory: %w", err)
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR || int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 {
-		return "", fmt.Errorf("%s, where the locks of your ports belong, is no directory that only you can write to: remove it, or set TMPDIR", dir)
+		return "", fmt.Errorf("port lock directory %s must be a directory that only you can write to; remove it or set TMPDIR", dir)
 	}
 	return dir, nil
 }
 
-// lock locks a port that may be in use.
+// lock locks a port without checking whether it is free.
 func lock(port int) (*Lock, bool) {
-	dir, err := directory()
+	dir, err := lockDir()
 	if err != nil {
 		return nil, false
 	}
-	l, err := filelock.Try(filepath.Join(dir, strconv.Itoa(port)), 0o600)
+	l, err := filelock.TryAcquire(filepath.Join(dir, strconv.Itoa(port)), 0o600)
 	if err != nil {
 		return nil, false
 	}
 	return &Lock{held: l}, true
 }
 
-// free says whether somebody could listen on the port. It listens itself for a moment, which would be in the way of those who have reserved
-// the port and are about to: only who has locked it may ask.
-func free(port int) bool {
+// isFree reports whether the port can be bound. The caller must hold the port's lock, because the brief test bind could disturb a process that is about to listen.
+func isFree(port int) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 	if err != nil {
 		return false
@@ -119,11 +115,11 @@ func free(port int) bool {
 	return l.Close() == nil
 }
 
-// Listener is the process that listens on a port, on whatever address; 0 if there is none or the kernel does not tell us whose it is.
-func Listener(port int) (pid int) {
+// ListenerPID returns the process that listens on a port, on any address. It returns 0 if there is none or it is not visible in /proc.
+func ListenerPID(port int) (pid int) {
 	inodes := map[string]bool{}
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		listening(table, port, inodes)
+		addListeningSockets(table, port, inodes)
 	}
 	if len(inodes) == 0 {
 		return 0
@@ -141,9 +137,8 @@ func Listener(port int) (pid int) {
 	return 0
 }
 
-// listening adds the sockets of a table of the kernel that listen on the port, as links below /proc/PID/fd name them. Of a line the second
-// field is the local address (hexadecimal, HOST:PORT), the fourth the state (0A listens) and the tenth the inode; see proc(5).
-func listening(table string, port int, into map[string]bool) {
+// addListeningSockets adds the sockets in a /proc/net table that listen on port, named as in /proc/PID/fd links. Field 2 of a line is the local HOST:PORT in hex, field 4 the state (0A is LISTEN) and field 10 the inode. See proc(5).
+func addListeningSockets(table string, port int, into map[string]bool) {
 	f, err := os.Open(table)
 	if err != nil {
 		return

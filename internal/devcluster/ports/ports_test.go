@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// freePort is a port that nobody listens on, of the range from which the kernel takes them.
+// freePort returns an unused ephemeral port.
 func freePort(t *testing.T) int {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -16,14 +16,14 @@ func freePort(t *testing.T) int {
 	}
 	port := l.Addr().(*net.TCPAddr).Port
 	if _, ok := Reserve(port); ok {
-		t.Error("reserved a port that somebody listens on")
+		t.Error("reserved a port that is in use")
 	}
-	if pid := Listener(port); pid != os.Getpid() {
+	if pid := ListenerPID(port); pid != os.Getpid() {
 		t.Errorf("process %d listens, want this one, %d", pid, os.Getpid())
 	}
 	l.Close()
-	if pid := Listener(port); pid != 0 {
-		t.Errorf("process %d listens on a port that was given back", pid)
+	if pid := ListenerPID(port); pid != 0 {
+		t.Errorf("process %d listens on a closed port", pid)
 	}
 	return port
 }
@@ -42,7 +42,7 @@ func TestReserve(t *testing.T) {
 	}
 	again, ok := Reserve(port)
 	if !ok {
-		t.Fatal("a port that was given back is refused")
+		t.Fatal("a released port cannot be reserved")
 	}
 	again.Close()
 }
@@ -56,7 +56,7 @@ func TestClaim(t *testing.T) {
 	if !ok {
 		t.Fatal("a free port is refused")
 	}
-	if err := lock.Claim("/a path that is longer than the one that follows/and/that/nobody/has" + owner); err != nil {
+	if err := lock.Claim("/a nonexistent path that is longer than the next one" + owner); err != nil {
 		t.Fatal(err)
 	}
 	if err := lock.Claim(owner); err != nil {
@@ -64,7 +64,7 @@ func TestClaim(t *testing.T) {
 	}
 	lock.Close()
 	if _, ok := ReserveUnclaimed(port); ok {
-		t.Error("a claimed port was given to somebody else")
+		t.Error("ReserveUnclaimed returned a claimed port")
 	}
 	mine, ok := Reserve(port)
 	if !ok || mine.Owner() != owner {
@@ -81,23 +81,23 @@ func TestClaim(t *testing.T) {
 	free.Close()
 }
 
-// TestForeignDirectory lets somebody else prepare the place of the locks: nothing may be written through it.
-func TestForeignDirectory(t *testing.T) {
+// TestUnsafeLockDir checks that a lock directory that another user could have prepared is rejected.
+func TestUnsafeLockDir(t *testing.T) {
 	port := freePort(t)
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
-	if err := Usable(); err != nil {
+	if err := CheckLockDir(); err != nil {
 		t.Fatal(err)
 	}
-	dir, err := directory()
+	dir, err := lockDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Chmod(dir, 0o777); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := Reserve(port); ok || Usable() == nil {
-		t.Error("a directory is used that everybody can write to")
+	if _, ok := Reserve(port); ok || CheckLockDir() == nil {
+		t.Error("a world-writable lock directory was accepted")
 	}
 	if err := os.Remove(dir); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestForeignDirectory(t *testing.T) {
 	if err := os.Symlink(t.TempDir(), dir); err != nil {
 		t.Fatal(err)
 	}
-	if _, ok := Reserve(port); ok || Usable() == nil {
-		t.Error("a link is followed")
+	if _, ok := Reserve(port); ok || CheckLockDir() == nil {
+		t.Error("a symlinked lock directory was accepted")
 	}
 }

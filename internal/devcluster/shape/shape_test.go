@@ -7,8 +7,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestParse(t *testing.T) {
-	spec, err := Parse([]byte(`
+func TestParseConfig(t *testing.T) {
+	spec, err := ParseConfig([]byte(`
 flavor: mariadb
 cells: [a, b]
 gateways: 2
@@ -20,7 +20,7 @@ keyspaces:
 		t.Fatal(err)
 	}
 	zero := 0
-	want := Cluster{Flavor: "mariadb", Cells: []string{"a", "b"}, Gateways: 2, Controls: 1, ServerOptions: []string{}, Keyspaces: []Keyspace{
+	want := Config{Flavor: "mariadb", Cells: []string{"a", "b"}, Gateways: 2, Controls: 1, ServerOptions: []string{}, Keyspaces: []KeyspaceConfig{
 		{Name: "shop", Shards: []string{"-80", "80-"}, Replicas: &zero, Rdonly: 1, Durability: "semi_sync", Schema: "s.sql"},
 		{Name: "lookup", Shards: []string{"-"}},
 	}}
@@ -28,14 +28,14 @@ keyspaces:
 		t.Error(d)
 	}
 	if n := spec.Keyspaces[1].ReplicaCount(); n != 2 {
-		t.Errorf("%d replicas unless said otherwise, want 2", n)
+		t.Errorf("default replica count is %d, want 2", n)
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseConfigRejectsInvalid(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
 		{"flavour: mysql", "flavour"},
-		{"flavor: postgres", "none of auto"},
+		{"flavor: postgres", "must be auto"},
 		{"cells: [a, a]", "twice"},
 		{"cells: []", "no cell"},
 		{"gateways: 0", "0 gateways"},
@@ -48,10 +48,10 @@ func TestParseRefuses(t *testing.T) {
 		{"keyspaces: [{name: k, shards: [\"-\"]}, {name: k, shards: [\"-\"]}]", "twice"},
 		{"keyspaces: [{name: k, shards: [\"-\"], replicas: -1}]", "-1 replicas"},
 		{"keyspaces: [{name: k, shards: [\"-\"], durability: strong}]", "strong"},
-		{"server_options: [\"a=1\\nb=2\"]", "not one line"},
-		{"- a list", "not a configuration"},
+		{"server_options: [\"a=1\\nb=2\"]", "must be a single line"},
+		{"- a list", "not a valid configuration"},
 	} {
-		if _, err := Parse([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := ParseConfig([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: error %v, want one with %q", c.text, err, c.want)
 		}
 	}
@@ -60,9 +60,9 @@ func TestParseRefuses(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("keyspaces: [{name: k, shards: [\"-80\", \"80-\"]}]"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if spec, err := Parse(b); err == nil {
+		if spec, err := ParseConfig(b); err == nil {
 			if err := spec.Validate(); err != nil {
-				t.Errorf("accepted and then refused: %v", err)
+				t.Errorf("parsed config fails validation: %v", err)
 			}
 		}
 	})

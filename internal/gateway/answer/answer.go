@@ -1,7 +1,3 @@
-// Package answer makes the tables of the SHOW statements that the gateway answers by itself, because they are about the
-// whole and not about any one server.
-//
-// It sends nothing and asks no server; what it tells of it is given.
 package answer
 
 import (
@@ -21,23 +17,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Table is a result whose columns are all text.
-type Table struct {
+// TextResult is a result set in which all columns are text.
+type TextResult struct {
 	Names []string
-	Rows  [][]Cell
+	Rows  [][]TextValue
 }
 
-// Cell is a value of a Table.
-type Cell struct {
+// TextValue is one value in a TextResult.
+type TextValue struct {
 	Text string
 	Null bool
 }
 
-// table makes a Table without NULLs.
-func table(names []string, rows ...[]string) *Table {
-	t := &Table{Names: names}
+// newTextResult creates a TextResult without NULL values.
+func newTextResult(names []string, rows ...[]string) *TextResult {
+	t := &TextResult{Names: names}
 	for _, r := range rows {
-		cells := make([]Cell, len(r))
+		cells := make([]TextValue, len(r))
 		for i, v := range r {
 			cells[i].Text = v
 		}
@@ -46,17 +42,17 @@ func table(names []string, rows ...[]string) *Table {
 	return t
 }
 
-// One makes a table of one column.
-func One(name string, values ...string) *Table {
-	t := &Table{Names: []string{name}}
+// SingleColumnResult creates a result with one column and one row per value.
+func SingleColumnResult(name string, values ...string) *TextResult {
+	t := &TextResult{Names: []string{name}}
 	for _, v := range values {
-		t.Rows = append(t.Rows, []Cell{{Text: v}})
+		t.Rows = append(t.Rows, []TextValue{{Text: v}})
 	}
 	return t
 }
 
-// Plan shows a statement's plan, and the one shard that it goes to unless that is nil.
-func Plan(p *plan.Plan, to *target.Shard) *Table {
+// PlanResult formats a statement's plan. If to is not nil, it adds the single shard that the statement is routed to.
+func PlanResult(p *plan.Plan, to *target.Shard) *TextResult {
 	lines := strings.Split(strings.TrimRight(p.Explain(), "\n"), "\n")
 	if to != nil {
 		where := to.Keyspace.Name + "/" + to.Name
@@ -65,58 +61,59 @@ func Plan(p *plan.Plan, to *target.Shard) *Table {
 		}
 		lines = append(lines, "to "+where)
 	}
-	return One("plan", lines...)
+	return SingleColumnResult("plan", lines...)
 }
 
-// Facts are what the answers tell of. Clients, Pools and Plans are called by the answers that need them.
-type Facts struct {
+// ShowContext is the input for SHOW statements that describe the whole cluster, which the gateway answers without querying a server. Clients, Pools and Plans are called only when needed.
+type ShowContext struct {
 	Snapshot *target.Snapshot
-	Keyspace string // the session's, "" for none
+	Keyspace string // current keyspace; "" if none
 	User     string
-	Warnings []backend.Warning          // of the last statement
-	Visible  func(keyspace string) bool // what the user may know of; nil: everything
+	Warnings []backend.Warning          // from the last statement
+	Visible  func(keyspace string) bool // filters keyspaces for the user; nil allows all
 	Clients  func() []clients.Info
 	Pools    func() map[string]pool.Stats // by server
-	Plans    func() int                   // in the cache
+	Plans    func() int                   // number of cached plans
 }
 
-// What names a SHOW statement: its words in capitals, with one blank between them.
-func What(st *parse.ShowStmt) string {
+// ShowKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
+func ShowKind(st *parse.ShowStmt) string {
 	return strings.ToUpper(strings.Join(strings.Fields(st.What), " "))
 }
 
-// Knows says whether Show answers a statement.
-func Knows(st *parse.ShowStmt) bool {
-	_, ok := shows[What(st)]
-	return ok || isReplication(What(st))
+// IsLocalShow reports whether LocalShow handles st.
+func IsLocalShow(st *parse.ShowStmt) bool {
+	_, ok := showHandlers[ShowKind(st)]
+	return ok || isReplicationShow(ShowKind(st))
 }
 
-// shows are the statements by their words. It is never changed.
-var shows = map[string]func(st *parse.ShowStmt, f *Facts) *Table{
-	"DATABASES": databases, "SCHEMAS": databases, "KEYSPACES": databases,
-	"WARNINGS": func(_ *parse.ShowStmt, f *Facts) *Table { return warnings(f.Warnings) },
-	"ERRORS":   func(_ *parse.ShowStmt, f *Facts) *Table { return warnings(onlyErrors(f.Warnings)) },
-	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *Facts) *Table {
-		return One("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
+// showHandlers maps the result of ShowKind to its handler. It is read-only.
+var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResult{
+	"DATABASES": showDatabases, "SCHEMAS": showDatabases, "KEYSPACES": showDatabases,
+	"WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(f.Warnings) },
+	"ERRORS":   func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(onlyErrors(f.Warnings)) },
+	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
 	},
-	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *Facts) *Table {
-		return One("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
+	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
 	},
-	"PROCESSLIST":       func(_ *parse.ShowStmt, f *Facts) *Table { return processes(f.Clients(), 100) },
-	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *Facts) *Table { return processes(f.Clients(), 0) },
-	"GRANTS":            grants,
-	"VSCHEMA TABLES":    vschemaTables,
-	"VSCHEMA VINDEXES":  vindexes,
-	"PELORUS KEYSPACES": keyspaces,
-	"PELORUS SHARDS":    shards,
-	"PELORUS TABLETS":   tablets,
-	"PELORUS POOLS":     pools,
-	"PELORUS PLANS":     func(_ *parse.ShowStmt, f *Facts) *Table { return One("Plans", strconv.Itoa(f.Plans())) },
+	"PROCESSLIST":       func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 100) },
+	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 0) },
+	"GRANTS":            showGrants,
+	"VSCHEMA TABLES":    showVSchemaTables,
+	"VSCHEMA VINDEXES":  showVindexes,
+	"PELORUS KEYSPACES": showKeyspaces,
+	"PELORUS SHARDS":    showShards,
+	"PELORUS TABLETS":   showTablets,
+	"PELORUS POOLS":     showPools,
+	"PELORUS PLANS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("Plans", strconv.Itoa(f.Plans()))
+	},
 }
 
-// isReplication tells the statements about binary logs and sources. Replication is the servers' business: the database as a
-// whole has no binary log and no source.
-func isReplication(what string) bool {
+// isReplicationShow reports whether a SHOW statement is about binlogs or replication. These apply only to individual servers: the cluster as a whole has no binlog and no replication source.
+func isReplicationShow(what string) bool {
 	switch what {
 	case "MASTER STATUS", "BINARY LOG STATUS", "BINARY LOGS", "MASTER LOGS", "SLAVE STATUS", "REPLICA STATUS",
 		"ALL SLAVES STATUS", "SLAVE HOSTS", "REPLICAS":
@@ -125,41 +122,41 @@ func isReplication(what string) bool {
 	return false
 }
 
-// Show answers a statement that Knows knows.
-func Show(st *parse.ShowStmt, f *Facts) *Table {
-	if show := shows[What(st)]; show != nil {
+// LocalShow returns the result of a statement for which IsLocalShow is true.
+func LocalShow(st *parse.ShowStmt, f *ShowContext) *TextResult {
+	if show := showHandlers[ShowKind(st)]; show != nil {
 		return show(st, f)
 	}
-	return table([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
+	return newTextResult([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
 }
 
-func databases(st *parse.ShowStmt, f *Facts) *Table {
+func showDatabases(st *parse.ShowStmt, f *ShowContext) *TextResult {
 	hidden := func(keyspace string) bool { return f.Visible != nil && !f.Visible(keyspace) }
 	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema", "mysql", "sys")
 	slices.Sort(names)
 	title := "Database"
 	if st.HasLike {
 		title += " (" + st.Like + ")"
-		names = slices.DeleteFunc(names, func(n string) bool { return !like(n, st.Like) })
+		names = slices.DeleteFunc(names, func(n string) bool { return !matchLike(n, st.Like) })
 	}
-	return One(title, names...)
+	return SingleColumnResult(title, names...)
 }
 
 func onlyErrors(ws []backend.Warning) []backend.Warning {
 	return slices.DeleteFunc(slices.Clone(ws), func(w backend.Warning) bool { return w.Level != "Error" })
 }
 
-func warnings(ws []backend.Warning) *Table {
-	t := table([]string{"Level", "Code", "Message"})
+func showWarnings(ws []backend.Warning) *TextResult {
+	t := newTextResult([]string{"Level", "Code", "Message"})
 	for _, w := range ws {
-		t.Rows = append(t.Rows, []Cell{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
+		t.Rows = append(t.Rows, []TextValue{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
 	}
 	return t
 }
 
-// processes shows at most length characters of the texts, all of them if it is 0.
-func processes(list []clients.Info, length int) *Table {
-	t := table([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
+// showProcesslist truncates statement text to length characters; 0 means no limit.
+func showProcesslist(list []clients.Info, length int) *TextResult {
+	t := newTextResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
 	for _, c := range list {
 		state, text := "", []rune(strings.ToValidUTF8(c.Text, "?"))
 		if length > 0 && len(text) > length {
@@ -168,7 +165,7 @@ func processes(list []clients.Info, length int) *Table {
 		if c.Command != "Sleep" {
 			state = "executing"
 		}
-		t.Rows = append(t.Rows, []Cell{
+		t.Rows = append(t.Rows, []TextValue{
 			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host}, {Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
 			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
 		})
@@ -176,21 +173,21 @@ func processes(list []clients.Info, length int) *Table {
 	return t
 }
 
-func grants(_ *parse.ShowStmt, f *Facts) *Table {
-	return One("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
+func showGrants(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	return SingleColumnResult("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
 }
 
-func vschemaTables(_ *parse.ShowStmt, f *Facts) *Table {
-	t := One("Tables")
+func showVSchemaTables(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	t := SingleColumnResult("Tables")
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
 		for _, x := range ks.Tables() {
-			t.Rows = append(t.Rows, []Cell{{Text: x.Name}})
+			t.Rows = append(t.Rows, []TextValue{{Text: x.Name}})
 		}
 	}
 	return t
 }
 
-func vindexes(_ *parse.ShowStmt, f *Facts) *Table {
+func showVindexes(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
 		for _, t := range ks.Tables() {
@@ -199,19 +196,19 @@ func vindexes(_ *parse.ShowStmt, f *Facts) *Table {
 			}
 		}
 	}
-	return table([]string{"Table", "Columns", "Name", "Type"}, rows...)
+	return newTextResult([]string{"Table", "Columns", "Name", "Type"}, rows...)
 }
 
-func keyspaces(_ *parse.ShowStmt, f *Facts) *Table {
+func showKeyspaces(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
 	for _, n := range f.Snapshot.Names() {
 		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
 	}
-	return table([]string{"Keyspace", "Shards"}, rows...)
+	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
 }
 
-// everyShard returns the serving shards of all keyspaces, in order.
-func everyShard(snap *target.Snapshot) []*target.Shard {
+// servingShards returns the serving shards of all keyspaces, in order.
+func servingShards(snap *target.Snapshot) []*target.Shard {
 	var all []*target.Shard
 	for _, n := range snap.Names() {
 		all = append(all, snap.Keyspaces[n].Shards...)
@@ -219,18 +216,18 @@ func everyShard(snap *target.Snapshot) []*target.Shard {
 	return all
 }
 
-func shards(_ *parse.ShowStmt, f *Facts) *Table {
+func showShards(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
-	for _, sh := range everyShard(f.Snapshot) {
+	for _, sh := range servingShards(f.Snapshot) {
 		primary := cmp.Or(sh.Primary, &target.Endpoint{})
 		rows = append(rows, []string{sh.Keyspace.Name, sh.Name, strconv.FormatUint(sh.Term, 10), primary.Alias, primary.Addr, strconv.Itoa(len(sh.Replicas))})
 	}
-	return table([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
+	return newTextResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
 }
 
-func tablets(_ *parse.ShowStmt, f *Facts) *Table {
+func showTablets(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
-	for _, sh := range everyShard(f.Snapshot) {
+	for _, sh := range servingShards(f.Snapshot) {
 		if sh.Primary != nil {
 			rows = append(rows, []string{sh.Primary.Alias, sh.Keyspace.Name, sh.Name, "primary", sh.Primary.Addr})
 		}
@@ -238,10 +235,10 @@ func tablets(_ *parse.ShowStmt, f *Facts) *Table {
 			rows = append(rows, []string{r.Alias, sh.Keyspace.Name, sh.Name, r.Type, r.Addr})
 		}
 	}
-	return table([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
+	return newTextResult([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
 }
 
-func pools(_ *parse.ShowStmt, f *Facts) *Table {
+func showPools(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
 	stats := f.Pools()
 	for _, n := range slices.Sorted(maps.Keys(stats)) {
@@ -249,5 +246,5 @@ func pools(_ *parse.ShowStmt, f *Facts) *Table {
 		rows = append(rows, []string{n, strconv.Itoa(st.Open), strconv.Itoa(st.Idle), strconv.Itoa(st.Waiting),
 			fmt.Sprint(st.Dials), fmt.Sprint(st.Resets), fmt.Sprint(st.Waits), fmt.Sprint(st.Timeouts)})
 	}
-	return table([]string{"Server", "Open", "Idle", "Waiting", "Dials", "Resets", "Waits", "Timeouts"}, rows...)
+	return newTextResult([]string{"Server", "Open", "Idle", "Waiting", "Dials", "Resets", "Waits", "Timeouts"}, rows...)
 }

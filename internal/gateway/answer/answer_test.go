@@ -13,14 +13,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-func facts() *Facts {
+func testShowContext() *ShowContext {
 	shop, main := &target.Keyspace{Name: "shop"}, &target.Keyspace{Name: "main"}
 	shop.Shards = []*target.Shard{
 		{Keyspace: shop, Name: "-80", Term: 3, Primary: &target.Endpoint{Alias: "z1-100", Addr: "h:1"}},
 		{Keyspace: shop, Name: "80-", Term: 4, Replicas: []*target.Endpoint{{Alias: "z1-201", Addr: "h:2", Type: "rdonly"}}},
 	}
 	main.Shards = []*target.Shard{{Keyspace: main, Name: "0", Term: 1, Primary: &target.Endpoint{Alias: "z1-300", Addr: "h:3"}}}
-	return &Facts{
+	return &ShowContext{
 		Snapshot: &target.Snapshot{Keyspaces: map[string]*target.Keyspace{"shop": shop, "main": main}},
 		Keyspace: "shop", User: "ann",
 		Warnings: []backend.Warning{{Level: "Note", Code: 1051, Text: "n"}, {Level: "Error", Code: 1062, Text: "e"}},
@@ -38,8 +38,8 @@ func facts() *Facts {
 	}
 }
 
-// text is a table as lines of values between bars.
-func text(t *Table) string {
+// formatTextResult formats a result as lines of values separated by "|".
+func formatTextResult(t *TextResult) string {
 	lines := []string{strings.Join(t.Names, "|")}
 	for _, r := range t.Rows {
 		var cells []string
@@ -54,7 +54,7 @@ func text(t *Table) string {
 	return strings.Join(lines, "\n")
 }
 
-func TestShow(t *testing.T) {
+func TestLocalShow(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SHOW DATABASES":             "Database\ninformation_schema\nmysql\nperformance_schema\nshop\nsys",
 		"show schemas like 's%'":     "Database (s%)\nshop\nsys",
@@ -69,8 +69,8 @@ func TestShow(t *testing.T) {
 		"SHOW PELORUS TABLETS":       "Alias|Keyspace|Shard|Type|Address\nz1-300|main|0|primary|h:3\nz1-100|shop|-80|primary|h:1\nz1-201|shop|80-|rdonly|h:2",
 		"SHOW PELORUS PLANS":         "Plans\n17",
 		"SHOW PELORUS POOLS":         "Server|Open|Idle|Waiting|Dials|Resets|Waits|Timeouts\nh:1|5|4|1|0|0|0|0\nh:2|2|0|0|0|0|0|0",
-		"SHOW PROCESSLIST":           processHead + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 100),
-		"SHOW FULL PROCESSLIST":      processHead + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 101),
+		"SHOW PROCESSLIST":           processlistHeader + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 100),
+		"SHOW FULL PROCESSLIST":      processlistHeader + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 101),
 		"SHOW CREATE TABLE customer": "not known",
 		"SHOW VARIABLES":             "not known",
 	} {
@@ -79,8 +79,8 @@ func TestShow(t *testing.T) {
 			t.Fatalf("%s: %v", sql, err)
 		}
 		got, st := "not known", stmt.(*parse.ShowStmt)
-		if Knows(st) {
-			got = text(Show(st, facts()))
+		if IsLocalShow(st) {
+			got = formatTextResult(LocalShow(st, testShowContext()))
 		}
 		if got != want {
 			t.Errorf("%s:\n%s\nwant\n%s", sql, got, want)
@@ -88,21 +88,21 @@ func TestShow(t *testing.T) {
 	}
 }
 
-const processHead = "Id|User|Host|db|Command|Time|State|Info"
+const processlistHeader = "Id|User|Host|db|Command|Time|State|Info"
 
-// kept is a sink that keeps its rows.
-type kept struct{ rows []string }
+// recordingSink records the rows it receives.
+type recordingSink struct{ rows []string }
 
-func (k *kept) Columns([]wire.Column) error { return nil }
-func (k *kept) RawRow([]byte) error         { return wire.ErrMalformed } // a row that passes undecoded passes unchanged
-func (k *kept) Row(values [][]byte) error {
+func (k *recordingSink) Columns([]wire.Column) error { return nil }
+func (k *recordingSink) RawRow([]byte) error         { return wire.ErrMalformed } // a raw row would bypass the overrides
+func (k *recordingSink) Row(values [][]byte) error {
 	k.rows = append(k.rows, string(values[0])+"="+string(values[1]))
 	return nil
 }
 
-func TestVariables(t *testing.T) {
-	k := &kept{}
-	v := &Variables{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
+func TestShowVariablesSink(t *testing.T) {
+	k := &recordingSink{}
+	v := &ShowVariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
 	for _, row := range [][2]string{{"version", "9.7.4"}, {"read_only", "ON"}, {"gtid_executed", "x:1"}, {"wait_timeout", "28800"}, {"sql_mode", "ANSI"}} {
 		if err := v.RawRow(wire.AppendTextRow(nil, [][]byte{[]byte(row[0]), []byte(row[1])})); err != nil {
 			t.Fatal(err)

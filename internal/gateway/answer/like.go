@@ -2,13 +2,13 @@ package answer
 
 import "strings"
 
-// like matches SQL LIKE without regard to case, with % and _ and the backslash as escape.
-func like(s, pattern string) bool {
-	return likeRunes([]rune(strings.ToLower(s)), []rune(strings.ToLower(pattern)))
+// matchLike implements case-insensitive SQL LIKE, with the wildcards % and _ and backslash as the escape character.
+func matchLike(s, pattern string) bool {
+	return matchLikeRunes([]rune(strings.ToLower(s)), []rune(strings.ToLower(pattern)))
 }
 
-func likeRunes(s, p []rune) bool {
-	// Greedy matching with one point to fall back to: linear in practice, never exponential.
+func matchLikeRunes(s, p []rune) bool {
+	// Greedy matching with a single backtracking point is linear in practice and never exponential.
 	si, pi, star, mark := 0, 0, -1, 0
 	for si < len(s) {
 		switch {

@@ -12,7 +12,7 @@ func TestLike(t *testing.T) {
 		{"a_c", `a\_c`, true}, {"abc", `a\_c`, false}, {"50%", `50\%`, true}, {"50x", `50\%`, false},
 		{"aab", "%ab", true}, {"aaab", "a%ab", true}, {"éa", "_a", true}, {"mississippi", "%iss%ip%i", true}, {"mississippi", "%iss%ips%", false},
 	} {
-		if got := like(c.s, c.p); got != c.want {
+		if got := matchLike(c.s, c.p); got != c.want {
 			t.Errorf("%q LIKE %q: %v", c.s, c.p, got)
 		}
 	}

@@ -9,20 +9,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Variables hands the rows of a server's SHOW VARIABLES on to another sink, with the values that are true of that server
-// but not of the whole replaced.
-type Variables struct {
+// ShowVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values that describe that server rather than the cluster.
+type ShowVariablesSink struct {
 	exec.Sink
-	Version     string        // as announced
-	WaitTimeout time.Duration // how long the session may be silent
-	MaxPacket   int           // bytes of one command
+	Version     string        // as announced to clients
+	WaitTimeout time.Duration // the session's idle timeout
+	MaxPacket   int           // maximum command size in bytes
 }
 
-// Row hands one variable on.
-func (v *Variables) Row(values [][]byte) error {
+// Row forwards one variable, overriding its value if necessary.
+func (v *ShowVariablesSink) Row(values [][]byte) error {
 	if len(values) == 2 {
 		name := string(values[0])
-		if text, ok := v.own(name); ok {
+		if text, ok := v.override(name); ok {
 			values[1] = []byte(text)
 		}
 		if n, err := strconv.Atoi(string(values[1])); name == "max_allowed_packet" && err == nil && n > v.MaxPacket {
@@ -32,7 +31,7 @@ func (v *Variables) Row(values [][]byte) error {
 	return v.Sink.Row(values)
 }
 
-func (v *Variables) own(name string) (string, bool) {
+func (v *ShowVariablesSink) override(name string) (string, bool) {
 	switch name {
 	case "gtid_mode", "read_only", "super_read_only", "offline_mode":
 		return "OFF", true
@@ -50,8 +49,8 @@ func (v *Variables) own(name string) (string, bool) {
 	return "", false
 }
 
-// RawRow decodes a row and hands it on.
-func (v *Variables) RawRow(row []byte) error {
+// RawRow decodes a row and passes it to Row.
+func (v *ShowVariablesSink) RawRow(row []byte) error {
 	values, err := wire.ParseTextRow(row, nil)
 	if err != nil {
 		return err

@@ -2,53 +2,51 @@ package backend
 
 import "crypto/sha256"
 
-// deeds are what a statement has done that outlives its failure: values that it took from sequences, keys that servers computed for its rows, and rows of lookup tables
-// with autocommit.
-type deeds struct {
-	done   []deed                      // by the running try
-	before map[[sha256.Size]byte][]any // what came of those of the tries before it, as far as this one has not come to them
-	again  bool                        // the next statement is another try of this one
+// effectMemo memoizes the side effects of a statement that survive its rollback: sequence values, sharding keys computed by a server, and rows written to autocommit lookup tables.
+type effectMemo struct {
+	current  []effect                    // effects of the current attempt
+	previous map[[sha256.Size]byte][]any // results of earlier attempts not yet reused
+	retry    bool                        // the next statement is a retry of this one
 }
 
-// deed is the hash of what was done, and what came of it.
-type deed struct {
-	what [sha256.Size]byte
-	got  any
+// effect holds the hash of an operation and its result.
+type effect struct {
+	key    [sha256.Size]byte
+	result any
 }
 
-// Again says that the next statement is the last one, which has failed and was rolled back everywhere. It gets the same values of sequences and the same computed keys, and does
-// not write the same rows of lookup tables again: it would take them for another's.
-func (b *Backend) Again() { b.deeds.again = true }
+// MarkRetry declares that the next statement is a retry of the previous one, which failed and was rolled back on all shards. The retry reuses the same sequence values and computed keys. It does not insert the same lookup rows again, because they would appear to be duplicates written by another client.
+func (b *Backend) MarkRetry() { b.effects.retry = true }
 
-// begin forgets the deeds of the statement before, unless this is another try of it.
-func (d *deeds) begin() {
-	if !d.again {
-		*d = deeds{}
+// begin discards the effects of the previous statement, unless the new statement is a retry of it.
+func (d *effectMemo) begin() {
+	if !d.retry {
+		*d = effectMemo{}
 		return
 	}
-	before := make(map[[sha256.Size]byte][]any, len(d.done))
-	for _, it := range d.done {
-		before[it.what] = append(before[it.what], it.got)
+	previous := make(map[[sha256.Size]byte][]any, len(d.current))
+	for _, it := range d.current {
+		previous[it.key] = append(previous[it.key], it.result)
 	}
-	for what, got := range d.before {
-		before[what] = append(before[what], got...)
+	for key, result := range d.previous {
+		previous[key] = append(previous[key], result...)
 	}
-	*d = deeds{before: before}
+	*d = effectMemo{previous: previous}
 }
 
-// Recall returns what came of a deed of a try before, once for each time that it was done.
-func (r *Statement) Recall(what string) (got any, ok bool) {
-	all, sum := &r.b.deeds, sha256.Sum256([]byte(what))
-	left := all.before[sum]
-	if len(left) == 0 {
+// Memoized returns the result that an earlier attempt memoized under key. Each memoized result is returned once per attempt.
+func (r *Statement) Memoized(key string) (result any, ok bool) {
+	memo, sum := &r.b.effects, sha256.Sum256([]byte(key))
+	remaining := memo.previous[sum]
+	if len(remaining) == 0 {
 		return nil, false
 	}
-	all.before[sum] = left[1:]
-	all.done = append(all.done, deed{sum, left[0]})
-	return left[0], true
+	memo.previous[sum] = remaining[1:]
+	memo.current = append(memo.current, effect{sum, remaining[0]})
+	return remaining[0], true
 }
 
-// Remember keeps what came of a deed for the next try.
-func (r *Statement) Remember(what string, got any) {
-	r.b.deeds.done = append(r.b.deeds.done, deed{sha256.Sum256([]byte(what)), got})
+// Memoize memoizes the result of a side effect for the next attempt.
+func (r *Statement) Memoize(key string, result any) {
+	r.b.effects.current = append(r.b.effects.current, effect{sha256.Sum256([]byte(key)), result})
 }

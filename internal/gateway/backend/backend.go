@@ -1,8 +1,6 @@
-// Package backend is a session's side towards the servers: the connections that it holds, its transaction over the shards,
-// the statements that an executor runs for it, and what it takes to end one of them from outside.
+// Package backend manages the server side of a client session: its server connections, its transaction across shards, the statements that the executor runs for it, and their cancellation by KILL.
 //
-// It does not know the client's protocol, parses no statements but for the names of locks, and makes no plans. It opens no connections itself (package
-// pool does) and does not finish what a dead gateway left (the agents do).
+// Connections come from package pool. The agents, not this package, resolve transactions left behind by a crashed gateway.
 package backend
 
 import (
@@ -26,105 +24,104 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Config is the same for all sessions of a gateway. Immutable.
+// Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
-	Targets      *target.Watcher
-	Sequences    *exec.Sequences
-	Committer    *txn.Committer
-	Merge        exec.Limits // what a statement over several shards may hold
-	MaxRedoBytes int         // statements kept for the redo of one transaction
-	Memory       *budget.Budget
-	Queue        *route.Queue  // of the statements that wait for a primary; nil: no bounds
-	WaitPrimary  time.Duration // how long a statement waits for a shard that has no primary
-	MariaDB      bool          // the family of the servers
-	Log          *slog.Logger
+	Targets       *target.Watcher
+	Sequences     *exec.Sequences
+	Committer     *txn.Committer
+	Merge         exec.Limits // memory limits for a multi-shard statement
+	MaxRedoBytes  int         // limit on one transaction's redo statements
+	Memory        *budget.Budget
+	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
+	WaitPrimary   time.Duration        // how long a statement is buffered without a primary
+	MariaDB       bool                 // the servers' flavor
+	Log           *slog.Logger
 }
 
-// Backend is one session's side towards the servers. Its methods are called by the session's goroutine, but for Kill and
-// Abandon. The exported fields belong to the session, which changes them between statements.
+// Backend is the server side of one session. Only the session's goroutine may call its methods, except for Kill and Abandon. The session owns the exported fields and changes them between statements.
 type Backend struct {
 	Route    route.Router
 	Class    pool.Class
 	Settings *pool.Settings
 	Mode     parse.Mode
 	Tx       Txn
-	Memory   budget.Account // what the session holds of the gateway's memory
+	Memory   budget.Account // the session's memory reservations
 
-	cfg   *Config
-	ctx   context.Context
-	kept  []*pool.Conn // by Keep, once for each call
-	taken atomic.Int64 // of Memory, until the command ends
-	pause atomic.Pointer[pause]
+	cfg          *Config
+	ctx          context.Context
+	pinned       []*pool.Conn // one entry per call to Pin
+	commandBytes atomic.Int64 // bytes reserved until the command ends
+	wait         atomic.Pointer[waitState]
 
-	partMu sync.Mutex // guards Tx.parts while an executor works on several shards at once
-	lost   error      // a server ended the transaction in the middle of a statement: what the client is told of it
-	bereft bool       // the session has lost what it had on one server only
-	deeds  deeds      // of the statement at hand
+	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
+	abortErr  error      // client error if a server aborted the transaction mid-statement
+	stateLost bool       // a reserved connection and its state were lost
+	effects   effectMemo // of the current statement
 
-	runMu   sync.Mutex
-	running map[*pool.Conn]bool       // connections on which the executor works for this session; true: a kill is on its way
-	cur     atomic.Pointer[pool.Conn] // the connection whose answer is being forwarded
-	watch   atomic.Uint64             // grows whenever cur begins or ceases to be waited for
-	gone    atomic.Bool               // nobody reads the rows any more
-	buf     []byte                    // small encode buffer
+	runMu     sync.Mutex
+	running   map[*pool.Conn]bool       // connections used by the executor; true if a KILL is pending
+	cur       atomic.Pointer[pool.Conn] // the connection whose response is being forwarded
+	watchGen  atomic.Uint64             // incremented by Watch and Unwatch
+	abandoned atomic.Bool               // the client no longer reads results
+	buf       []byte                    // small encode buffer
 }
 
-// pause is what the running statement waits by when it waits for anything but a server's answer.
-type pause struct {
+// waitState holds the context for all waits of the running statement, other than waiting for a server's response.
+type waitState struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 }
 
-// New makes the backend of a session. ctx bounds its life; id is any number that differs between sessions.
+// New creates the backend for a session. ctx bounds its lifetime. id is any number that differs between sessions.
 func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backend {
-	b := &Backend{cfg: cfg, ctx: ctx, Route: route.Router{Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, Spread: id, Scope: scope, Queue: cfg.Queue},
+	b := &Backend{cfg: cfg, ctx: ctx, Route: route.Router{Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope, Limiter: cfg.BufferLimiter},
 		Memory: cfg.Memory.Account()}
-	b.renew()
+	b.resetWaitContext()
 	return b
 }
 
-func (b *Backend) renew() {
+func (b *Backend) resetWaitContext() {
 	ctx, cancel := context.WithCancelCause(b.ctx)
-	b.pause.Store(&pause{ctx, cancel})
+	b.wait.Store(&waitState{ctx, cancel})
 }
 
-// Begin is called before each command of some bytes: a kill of the one before is forgotten.
-func (b *Backend) Begin(bytes int) {
+// BeginCommand must be called before each command, with the command's size. It clears any kill aimed at the previous command.
+func (b *Backend) BeginCommand(bytes int) {
 	b.Route.Bytes = bytes
-	if b.pause.Load().ctx.Err() != nil && b.ctx.Err() == nil {
-		b.renew()
+	if b.wait.Load().ctx.Err() != nil && b.ctx.Err() == nil {
+		b.resetWaitContext()
 	}
 }
 
-// End is called after each command: it gives back the memory that was claimed for it, and forgets what it has done.
-func (b *Backend) End() {
-	b.deeds = deeds{}
-	if n := b.taken.Load(); n > 0 {
-		b.taken.Store(0)
+// EndCommand must be called after each command. It releases the command's memory reservations and discards its memoized side effects.
+func (b *Backend) EndCommand() {
+	b.effects = effectMemo{}
+	if n := b.commandBytes.Load(); n > 0 {
+		b.commandBytes.Store(0)
 		b.Memory.Release(int(n))
 	}
 }
 
-// Claim takes n bytes of the gateway's memory until the command ends, and waits for them if need be.
-func (b *Backend) Claim(n int) error {
-	err := b.Memory.Claim(n)
+// ReserveMemory reserves n bytes of gateway memory until the command ends, waiting if necessary.
+func (b *Backend) ReserveMemory(n int) error {
+	err := b.Memory.Reserve(n)
 	if err == nil {
-		b.taken.Add(int64(n))
+		b.commandBytes.Add(int64(n))
 	}
 	return err
 }
 
-// Grow is Claim without waiting, for needs that grow step by step.
-func (b *Backend) Grow(n int) error {
-	err := b.Memory.Grow(n)
+// TryReserveMemory is like ReserveMemory but does not wait. Use it for incremental allocations.
+func (b *Backend) TryReserveMemory(n int) error {
+	err := b.Memory.TryReserve(n)
 	if err == nil {
-		b.taken.Add(int64(n))
+		b.commandBytes.Add(int64(n))
 	}
 	return err
 }
 
-// Uses says whether the running statement has a connection of the pool. Safe for any goroutine.
-func (b *Backend) Uses(p *pool.Pool) bool {
+// UsesPool reports whether the running statement holds a connection from p. It is safe for concurrent use.
+func (b *Backend) UsesPool(p *pool.Pool) bool {
 	if c := b.cur.Load(); c != nil && c.Pool() == p {
 		return true
 	}
@@ -138,23 +135,22 @@ func (b *Backend) Uses(p *pool.Pool) bool {
 	return false
 }
 
-// Waiting returns the context of what the running statement waits for, other than a server's answer: a place in a pool, a
-// primary. Kill ends it.
-func (b *Backend) Waiting() context.Context { return b.pause.Load().ctx }
+// WaitContext returns the context that the running statement uses to wait for a pooled connection or a primary. Kill cancels it. It is not used to wait for a server's response.
+func (b *Backend) WaitContext() context.Context { return b.wait.Load().ctx }
 
-// waitingWithin is Waiting that ends with ctx too.
-func (b *Backend) waitingWithin(ctx context.Context) (context.Context, func()) {
+// waitContextWithin is like WaitContext, but the result is also canceled when ctx is done.
+func (b *Backend) waitContextWithin(ctx context.Context) (context.Context, func()) {
 	if ctx == b.ctx {
-		return b.Waiting(), func() {}
+		return b.WaitContext(), func() {}
 	}
-	w, cancel := context.WithCancelCause(b.Waiting())
+	w, cancel := context.WithCancelCause(b.WaitContext())
 	stop := context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })
 	return w, func() { stop(); cancel(nil) }
 }
 
-// Interrupted returns the reason that Kill gave for ending the running statement, nil if it was not called.
+// Interrupted returns the reason passed to Kill, or nil if the running statement was not killed.
 func (b *Backend) Interrupted() error {
-	w := b.Waiting()
+	w := b.WaitContext()
 	if w.Err() == nil {
 		return nil
 	}
@@ -165,94 +161,92 @@ func (b *Backend) Interrupted() error {
 	return errcode.New(errcode.Killed)
 }
 
-// Kill ends the running statement wherever it is: waiting for a connection or a primary, or on servers. why is what the
-// client is told. A COMMIT under way is left alone. Safe for any goroutine.
-func (b *Backend) Kill(why error) {
-	b.pause.Load().cancel(why)
-	watch := b.watch.Load()
+// Kill aborts the running statement, whether it is waiting for a connection or a primary or executing on servers. reason is the error returned to the client. A COMMIT in progress is not interrupted. Kill is safe for concurrent use.
+func (b *Backend) Kill(reason error) {
+	b.wait.Load().cancel(reason)
+	gen := b.watchGen.Load()
 	if c := b.cur.Load(); c != nil {
 		hard := c.KillHard.Load()
-		if b.cur.CompareAndSwap(c, nil) { // from now on the session does not give the connection to others
-			go b.strike(c, hard, func() bool { return b.watch.Load() == watch })
+		if b.cur.CompareAndSwap(c, nil) { // the session will not return c to the pool now
+			go b.killOnServer(c, hard, func() bool { return b.watchGen.Load() == gen })
 		}
 	}
 	b.runMu.Lock()
-	for c, struck := range b.running {
-		if !struck {
+	for c, killed := range b.running {
+		if !killed {
 			b.running[c] = true
-			go b.strike(c, c.KillHard.Load(), func() bool { return b.isStruck(c) })
+			go b.killOnServer(c, c.KillHard.Load(), func() bool { return b.isKillPending(c) })
 		}
 	}
 	b.runMu.Unlock()
 }
 
-// Abandon says that nobody reads the rows any more: what is left of them is not fetched. Safe for any goroutine.
-func (b *Backend) Abandon() { b.gone.Store(true) }
+// Abandon records that the client no longer reads results, so the remaining rows are not fetched. It is safe for concurrent use.
+func (b *Backend) Abandon() { b.abandoned.Store(true) }
 
-// strike ends the statement that runs on the connection. A kill that reaches the server before the statement does is
-// lost, so it is sent again while the session still waits there. Where none arrives the connection is closed: its server may never answer.
-func (b *Backend) strike(c *pool.Conn, hard bool, waits func() bool) {
-	const strikes, enough = 10, 5 * time.Second // together: for about as long as the statement may be on its way
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), enough)
+// killOnServer kills the statement that runs on c. A KILL that reaches the server before the statement has no effect, so it is resent while the session is still waiting. If the KILL cannot be delivered, c is closed, because the server may never respond.
+func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
+	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), timeout)
 	defer cancel()
-	again := time.NewTicker(enough / strikes)
-	defer again.Stop()
-	for arrived := false; ; arrived = true {
+	ticker := time.NewTicker(timeout / maxAttempts)
+	defer ticker.Stop()
+	for delivered := false; ; delivered = true {
 		err := c.Pool().Kill(ctx, c.ConnectionID(), hard)
-		if err != nil && arrived && ctx.Err() != nil {
+		if err != nil && delivered && ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			b.cfg.Log.Warn("can't kill a statement on its server", "server", c.Pool().Addr(), "error", err)
-			if _, lives := errors.AsType[*wire.MySQLError](err); !lives && waits() {
+			b.cfg.Log.Warn("cannot kill statement on server", "server", c.Pool().Addr(), "error", err)
+			if _, responded := errors.AsType[*wire.MySQLError](err); !responded && stillWaiting() {
 				_ = c.Conn.Kill() // it may be closed already
 			}
 			return
 		}
 		select {
-		case <-again.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return
 		}
-		if !waits() {
+		if !stillWaiting() {
 			return
 		}
 	}
 }
 
-// isStruck says whether the executor still works on a connection that Kill has struck.
-func (b *Backend) isStruck(c *pool.Conn) bool {
+// isKillPending reports whether the executor is still using a connection that Kill has targeted.
+func (b *Backend) isKillPending(c *pool.Conn) bool {
 	b.runMu.Lock()
 	defer b.runMu.Unlock()
 	return b.running[c]
 }
 
-// Watch says that the session waits for an answer on c, so that Kill reaches it. It watches one connection at a time.
+// Watch registers c as the connection on which the session awaits a response, so that Kill can reach it. Only one connection is watched at a time.
 func (b *Backend) Watch(c *pool.Conn) {
-	b.watch.Add(1)
+	b.watchGen.Add(1)
 	b.cur.Store(c)
-	b.killAgain()
+	b.redeliverKill()
 }
 
-// killAgain repeats a kill that came after its statement began and before the connection was published on which it is sent.
-func (b *Backend) killAgain() {
-	if ctx := b.Waiting(); ctx.Err() != nil {
+// redeliverKill repeats a kill that arrived after the statement started but before its connection was registered.
+func (b *Backend) redeliverKill() {
+	if ctx := b.WaitContext(); ctx.Err() != nil {
 		b.Kill(context.Cause(ctx))
 	}
 }
 
-// Unwatch ends Watch, and says whether a kill has ended the statement, or is on its way.
-func (b *Backend) Unwatch(c *pool.Conn) (struck bool) {
-	b.watch.Add(1)
-	struck = !b.cur.CompareAndSwap(c, nil)
-	c.Struck = c.Struck || struck
-	return struck
+// Unwatch undoes Watch and reports whether a KILL has been sent for the statement or is pending.
+func (b *Backend) Unwatch(c *pool.Conn) (killed bool) {
+	b.watchGen.Add(1)
+	killed = !b.cur.CompareAndSwap(c, nil)
+	c.KillPending = c.KillPending || killed
+	return killed
 }
 
-// track publishes the connections that Kill has to reach, or takes them back.
+// track registers or unregisters a connection that Kill must reach.
 func (b *Backend) track(c *pool.Conn, on bool) {
 	if on {
-		defer b.killAgain() // when it is published, and runMu is free
+		defer b.redeliverKill() // runs after c is registered and runMu is unlocked
 	}
 	b.runMu.Lock()
 	defer b.runMu.Unlock()
@@ -263,19 +257,19 @@ func (b *Backend) track(c *pool.Conn, on bool) {
 		b.running[c] = false
 		return
 	}
-	c.Struck = c.Struck || b.running[c]
+	c.KillPending = c.KillPending || b.running[c]
 	delete(b.running, c)
 }
 
-// release gives a connection back that was tracked.
+// release returns a tracked connection to its pool.
 func (b *Backend) release(c *pool.Conn) {
 	b.track(c, false)
 	c.Release()
 }
 
-// releaseFailed is release after a statement that failed. What a procedure may have left open is ended at once.
+// releaseFailed releases a connection after a failed statement. It closes the connection if a stored procedure may have left a transaction open.
 func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
-	if LeavesTraces(p) {
+	if MayOpenTxn(p) {
 		b.track(c, false)
 		c.Discard()
 		return
@@ -283,48 +277,47 @@ func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
 	b.release(c)
 }
 
-// Endpoint chooses the server of a shard for the session's statement, and waits for a primary if there is none.
+// Endpoint selects the shard's server for the current statement. It waits if the shard has no primary.
 func (b *Backend) Endpoint(sh *target.Shard, write bool) (*target.Endpoint, error) {
-	ep, err := b.Route.Endpoint(b.Waiting(), sh, write)
+	ep, err := b.Route.Endpoint(b.WaitContext(), sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
 	return ep, nil
 }
 
-// Get returns a connection of the server with the session's settings, for one statement.
+// Get returns a connection to ep with the session's settings, for use by one statement.
 func (b *Backend) Get(ep *target.Endpoint) (*pool.Conn, error) {
-	return ep.Get(b.Waiting(), b.Class, b.Settings)
+	return ep.Get(b.WaitContext(), b.Class, b.Settings)
 }
 
-// HoldUnreachable is Hold for a server to which Get failed with err. It returns false for an error that waiting does not cure.
-func (b *Backend) HoldUnreachable(waiting context.Context, h *route.Holding, sh *target.Shard, ep *target.Endpoint, err error) (*target.Endpoint, bool) {
-	if !route.Unreachable(err) {
+// BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to retry on. It returns false if waiting cannot resolve the error.
+func (b *Backend) BufferIfUnreachable(waitCtx context.Context, h *route.BufferState, sh *target.Shard, ep *target.Endpoint, err error) (*target.Endpoint, bool) {
+	if !route.IsUnreachable(err) {
 		return nil, false
 	}
-	return b.Route.Hold(waiting, h, sh, ep)
+	return b.Route.Buffer(waitCtx, h, sh, ep)
 }
 
-// ChangedNothing says whether a write that was lost with its connection to a shard's primary certainly has changed nothing. It may wait for
-// that; false says that nobody knows.
-func (b *Backend) ChangedNothing(sh *target.Shard, c *pool.Conn, err error) bool {
-	return b.Route.ChangedNothing(b.Waiting(), sh, c, err)
+// WriteNotApplied reports whether a write whose connection to the shard's primary was lost definitely had no effect. It may block to find out. A false result means that the outcome is unknown.
+func (b *Backend) WriteNotApplied(sh *target.Shard, c *pool.Conn, err error) bool {
+	return b.Route.WriteNotApplied(b.WaitContext(), sh, c, err)
 }
 
-// PartChangedNothing is ChangedNothing for what was sent on a part's connection.
-func (b *Backend) PartChangedNothing(p *Part, err error) bool {
-	return b.ChangedNothing(p.shard, p.Conn, err)
+// WriteNotAppliedOn is WriteNotApplied for the connection of a shard session.
+func (b *Backend) WriteNotAppliedOn(p *ShardSession, err error) bool {
+	return b.WriteNotApplied(p.shard, p.Conn, err)
 }
 
-// Unserved is the client's error when Get failed with err.
-func (b *Backend) Unserved(ep *target.Endpoint, err error) error {
-	if why := b.Interrupted(); why != nil {
-		return why
+// ConnectError converts an error from Get into the error for the client.
+func (b *Backend) ConnectError(ep *target.Endpoint, err error) error {
+	if reason := b.Interrupted(); reason != nil {
+		return reason
 	}
 	if errors.Is(err, pool.ErrFull) {
 		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
 	}
-	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.KeptOut(err) {
+	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsAccountLocked(err) {
 		return err
 	}
 	if errors.Is(err, pool.ErrExhausted) {
@@ -333,28 +326,27 @@ func (b *Backend) Unserved(ep *target.Endpoint, err error) error {
 	return errcode.Wrap(errcode.ServerUnreachable, err, ep.Alias+" ("+ep.Addr+")")
 }
 
-// Lost is a connection lost while a statement was under way on it.
-type Lost struct {
-	Sent bool // the statement may have reached the server
-	Once bool // it can't be sent again, though nothing has reached the client
-	Err  error
+// ConnLostError reports that a server connection was lost while a statement was in flight.
+type ConnLostError struct {
+	Sent    bool // the statement may have reached the server
+	NoRetry bool // cannot be resent, even though the client has received nothing
+	Err     error
 }
 
-func (e *Lost) Error() string { return "connection to the server was lost: " + e.Err.Error() }
-func (e *Lost) Unwrap() error { return e.Err }
+func (e *ConnLostError) Error() string { return "connection to the server was lost: " + e.Err.Error() }
+func (e *ConnLostError) Unwrap() error { return e.Err }
 
-// OnFresh runs f on a connection with the session's settings, to the session's keyspace or to any that serves. It is
-// never one of the transaction's, and what f leaves open is rolled back.
-func (b *Backend) OnFresh(f func(context.Context, *pool.Conn) error) error {
-	sh, err := b.Route.AnyShard(b.Route.Now())
+// WithPooledConn runs f on a pooled connection with the session's settings, in the session's keyspace or any serving keyspace. The connection is never part of the session's transaction. A transaction that f leaves open is rolled back.
+func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
+	sh, err := b.Route.AnyShard(b.Route.Snapshot())
 	if err != nil {
 		return err
 	}
-	ep, err := b.Route.Endpoint(b.Waiting(), sh, false)
+	ep, err := b.Route.Endpoint(b.WaitContext(), sh, false)
 	if err != nil {
 		return b.orInterrupted(err)
 	}
-	c, _, err := b.getHeld(b.Waiting(), sh, ep)
+	c, _, err := b.getBuffered(b.WaitContext(), sh, ep)
 	if err != nil {
 		return err
 	}
@@ -369,15 +361,15 @@ func (b *Backend) OnFresh(f func(context.Context, *pool.Conn) error) error {
 	return err
 }
 
-// orInterrupted is the reason of a kill, if there was one, in place of the error that it caused.
+// orInterrupted returns the kill reason if the statement was killed, and err otherwise.
 func (b *Backend) orInterrupted(err error) error {
-	if why := b.Interrupted(); why != nil {
-		return why
+	if reason := b.Interrupted(); reason != nil {
+		return reason
 	}
 	return err
 }
 
-// QueryAll reads a small result, and no more than limit rows of it.
+// QueryAll reads a small result into memory and returns at most limit rows.
 func QueryAll(ctx context.Context, c *pool.Conn, sql string, limit int) ([]wire.Column, [][][]byte, error) {
 	rows, err := c.Query(ctx, sql)
 	if err != nil {
@@ -415,10 +407,10 @@ type Warning struct {
 	Text  string
 }
 
-// MaxWarnings is how many warnings are kept of one statement, as max_error_count.
+// MaxWarnings is the number of warnings kept per statement, like max_error_count.
 const MaxWarnings = 1024
 
-// Warnings adds the warnings of the connection's last statement to others, up to MaxWarnings.
+// Warnings appends the warnings of the last statement on c, up to a total of MaxWarnings.
 func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 	rows, err := c.Query(b.ctx, "SHOW WARNINGS")
 	if err != nil {
@@ -431,7 +423,7 @@ func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 		if len(v) < 3 {
 			break
 		}
-		code, _ := strconv.ParseUint(string(v[1]), 10, 16) // 0 for what is no number
+		code, _ := strconv.ParseUint(string(v[1]), 10, 16) // 0 if not numeric
 		to = append(to, Warning{string(v[0]), uint16(code), string(v[2])})
 	}
 	return to

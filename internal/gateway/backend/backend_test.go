@@ -18,8 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// fresh is a backend that has no server.
-func fresh(t *testing.T, memory *budget.Budget) *Backend {
+// newTestBackend returns a backend without servers.
+func newTestBackend(t *testing.T, memory *budget.Budget) *Backend {
 	t.Helper()
 	b := New(t.Context(), &Config{Memory: memory}, 1, &route.Scope{})
 	b.Reset()
@@ -27,36 +27,36 @@ func fresh(t *testing.T, memory *budget.Budget) *Backend {
 }
 
 func TestInterrupted(t *testing.T) {
-	b := fresh(t, nil)
-	if b.Interrupted() != nil || b.Waiting().Err() != nil {
+	b := newTestBackend(t, nil)
+	if b.Interrupted() != nil || b.WaitContext().Err() != nil {
 		t.Fatal("a new session is interrupted")
 	}
-	why := errcode.New(errcode.TimeLimit, time.Second)
-	b.Kill(why)
-	b.Kill(errcode.New(errcode.Killed)) // the first reason is the one
-	if err := b.Interrupted(); !errors.Is(err, why) || b.Waiting().Err() == nil {
-		t.Errorf("the statement goes on: %v", err)
+	reason := errcode.New(errcode.TimeLimit, time.Second)
+	b.Kill(reason)
+	b.Kill(errcode.New(errcode.Killed)) // the first reason wins
+	if err := b.Interrupted(); !errors.Is(err, reason) || b.WaitContext().Err() == nil {
+		t.Errorf("statement was not interrupted: %v", err)
 	}
-	b.Begin(10)
-	if b.Interrupted() != nil || b.Waiting().Err() != nil {
+	b.BeginCommand(10)
+	if b.Interrupted() != nil || b.WaitContext().Err() != nil {
 		t.Error("the next command is interrupted too")
 	}
 }
 
-// What a command claims it has until its end, and no longer.
-func TestClaimsEndWithTheCommand(t *testing.T) {
-	b := fresh(t, budget.New(1000, time.Second))
+// A command's memory reservations last until the command ends.
+func TestEndCommandReleasesMemory(t *testing.T) {
+	b := newTestBackend(t, budget.New(1000, time.Second))
 	for range 3 {
-		b.Begin(0)
-		if err := errors.Join(b.Claim(600), b.Grow(100)); err != nil {
+		b.BeginCommand(0)
+		if err := errors.Join(b.ReserveMemory(600), b.TryReserveMemory(100)); err != nil {
 			t.Fatal(err)
 		}
-		if b.Memory.Held() != 700 {
-			t.Errorf("%d bytes are held", b.Memory.Held())
+		if b.Memory.Reserved() != 700 {
+			t.Errorf("%d bytes are held", b.Memory.Reserved())
 		}
-		b.End()
-		if b.Memory.Held() != 0 {
-			t.Errorf("%d bytes are held after the command", b.Memory.Held())
+		b.EndCommand()
+		if b.Memory.Reserved() != 0 {
+			t.Errorf("%d bytes are held after the command", b.Memory.Reserved())
 		}
 	}
 }
@@ -67,13 +67,13 @@ func TestTxnActive(t *testing.T) {
 		open bool
 		want bool
 	}{
-		"autocommit":      {tx: Txn{Autocommit: true}},
-		"no autocommit":   {tx: Txn{}, want: true},
-		"begun":           {tx: Txn{Autocommit: true, explicit: true}, want: true, open: true},
-		"reserved":        {tx: Txn{Autocommit: true, reserved: true}, want: true},
-		"SET TRANSACTION": {tx: Txn{Autocommit: true, next: []string{"x"}}, want: true},
-		"a part":          {tx: Txn{Autocommit: true, parts: []*Part{{}}}, want: true},
-		"a begun part":    {tx: Txn{parts: []*Part{{}, {begun: true}}}, want: true, open: true},
+		"autocommit":                     {tx: Txn{Autocommit: true}},
+		"no autocommit":                  {tx: Txn{}, want: true},
+		"begun":                          {tx: Txn{Autocommit: true, explicit: true}, want: true, open: true},
+		"reserved":                       {tx: Txn{Autocommit: true, reserved: true}, want: true},
+		"SET TRANSACTION":                {tx: Txn{Autocommit: true, next: []string{"x"}}, want: true},
+		"shard session":                  {tx: Txn{Autocommit: true, shardSessions: []*ShardSession{{}}}, want: true},
+		"shard session in a transaction": {tx: Txn{shardSessions: []*ShardSession{{}, {begun: true}}}, want: true, open: true},
 	} {
 		if c.tx.Active() != c.want || c.tx.Open() != c.open {
 			t.Errorf("%s: active %v, open %v", name, c.tx.Active(), c.tx.Open())
@@ -81,26 +81,26 @@ func TestTxnActive(t *testing.T) {
 	}
 }
 
-// In the mode single a transaction may read anywhere and write on one shard.
-func TestMayRun(t *testing.T) {
+// With transaction_mode=single, a transaction may read from any shard but write to only one.
+func TestSingleModeAllowsOneWriteShard(t *testing.T) {
 	a, c := &target.Shard{Name: "-80"}, &target.Shard{Name: "80-"}
-	b := fresh(t, nil)
+	b := newTestBackend(t, nil)
 	b.Tx.Mode = txn.Single
-	b.Tx.parts = []*Part{{shard: a, wrote: true}, {shard: c}}
-	if err := errors.Join(b.MayRun(a, true), b.MayRun(c, false)); err != nil {
+	b.Tx.shardSessions = []*ShardSession{{shard: a, wrote: true}, {shard: c}}
+	if err := errors.Join(b.CheckShardAllowed(a, true), b.CheckShardAllowed(c, false)); err != nil {
 		t.Error(err)
 	}
-	if e, ok := errcode.Of(b.MayRun(c, true)); !ok || e.Code() != errcode.MultiShardInSingle {
+	if e, ok := errcode.Of(b.CheckShardAllowed(c, true)); !ok || e.Code() != errcode.MultiShardInSingle {
 		t.Errorf("a write on a second shard: %v", e)
 	}
 	b.Tx.Mode = txn.Atomic
-	if err := b.MayRun(c, true); err != nil {
+	if err := b.CheckShardAllowed(c, true); err != nil {
 		t.Error(err)
 	}
 }
 
-// After follows the status of a server whose connection the session reserves.
-func TestAfter(t *testing.T) {
+// AfterStatement tracks the server's transaction status on a reserved connection.
+func TestAfterStatement(t *testing.T) {
 	for _, c := range []struct {
 		what   string
 		tx     Txn
@@ -109,27 +109,27 @@ func TestAfter(t *testing.T) {
 		begun  bool
 	}{
 		{"a transaction is open", Txn{explicit: true}, wire.StatusInTrans, 0, true},
-		{"an implicit commit", Txn{explicit: true, parts: []*Part{{begun: true, holds: true}}}, 0, 0, false},
-		{"an error", Txn{explicit: true, parts: []*Part{{begun: true, holds: true}}}, 0, 1062, true},
+		{"an implicit commit", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}}, 0, 0, false},
+		{"an error", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}}, 0, 1062, true},
 		{"nothing begun yet", Txn{explicit: true}, 0, 0, false},
 	} {
-		b := fresh(t, nil)
+		b := newTestBackend(t, nil)
 		tx := c.tx
 		tx.reserved = true
-		if len(tx.parts) == 0 {
-			tx.parts = []*Part{{}}
+		if len(tx.shardSessions) == 0 {
+			tx.shardSessions = []*ShardSession{{}}
 		}
 		b.Tx = tx
-		p := tx.parts[0]
-		b.After(p, nil, c.status, c.errno != 0, c.errno)
+		p := tx.shardSessions[0]
+		b.AfterStatement(p, nil, c.status, c.errno != 0, c.errno)
 		if p.begun != c.begun {
 			t.Errorf("%s: begun %v", c.what, p.begun)
 		}
 	}
 }
 
-func TestBounds(t *testing.T) {
-	b := fresh(t, nil)
+func TestTxnLimits(t *testing.T) {
+	b := newTestBackend(t, nil)
 	b.Tx.explicit = true
 	for i := range maxSavepoints {
 		if err := b.Savepoint(strings.Repeat("s", i+1)); err != nil {
@@ -139,7 +139,7 @@ func TestBounds(t *testing.T) {
 	if e, ok := errcode.Of(b.Savepoint("x")); !ok || e.Code() != errcode.StatementLimit {
 		t.Errorf("one more savepoint: %v", e)
 	}
-	for i := range maxNext {
+	for i := range maxSetTransaction {
 		if err := errors.Join(b.Tx.SetNext(strings.Repeat("n", i+1)), b.Tx.SetNext("n")); err != nil {
 			t.Fatal(err)
 		}
@@ -150,12 +150,12 @@ func TestBounds(t *testing.T) {
 }
 
 func TestSavepointNames(t *testing.T) {
-	b := fresh(t, nil)
+	b := newTestBackend(t, nil)
 	if err := b.Savepoint("outside"); err != nil || len(b.Tx.savepoints) != 0 {
 		t.Errorf("outside a transaction: %v, %v", err, b.Tx.savepoints)
 	}
 	b.Tx.explicit = true
-	for _, name := range []string{"a", "b", "c", "A"} { // again: it moves to the end
+	for _, name := range []string{"a", "b", "c", "A"} { // a redefined savepoint moves to the end
 		if err := b.Savepoint(name); err != nil {
 			t.Fatal(err)
 		}
@@ -171,7 +171,7 @@ func TestSavepointNames(t *testing.T) {
 	}
 }
 
-func TestBeginOf(t *testing.T) {
+func TestBeginSQL(t *testing.T) {
 	for sql, want := range map[string]string{
 		"BEGIN":                       "",
 		"START TRANSACTION":           "",
@@ -182,55 +182,55 @@ func TestBeginOf(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", sql, err)
 		}
-		if got := beginOf(stmt.(*parse.TxnStmt)); got != want {
+		if got := beginSQL(stmt.(*parse.TxnStmt)); got != want {
 			t.Errorf("%s: %q, want %q", sql, got, want)
 		}
 	}
 }
 
-func TestUnserved(t *testing.T) {
+func TestConnectError(t *testing.T) {
 	ep := &target.Endpoint{Alias: "z-1", Addr: "h:3306", Pool: pool.New(pool.Config{Max: 7})}
 	denied := &wire.MySQLError{Errno: 1045, Message: "Access denied"}
 	for _, c := range []struct {
-		err  error
-		code errcode.Code // 0: as the server said it
-		held bool
+		err      error
+		code     errcode.Code // 0 if the server's error is passed through
+		buffered bool
 	}{
 		{fmt.Errorf("%w: h:3306 for 10s", pool.ErrFull), errcode.ServerFull, false},
 		{fmt.Errorf("%w: 7 of 7", pool.ErrExhausted), errcode.PoolExhausted, false},
 		{errors.New("connection refused"), errcode.ServerUnreachable, true},
 		{fmt.Errorf("connect: %w", denied), 0, false},
 	} {
-		got := fresh(t, nil).Unserved(ep, c.err)
+		got := newTestBackend(t, nil).ConnectError(ep, c.err)
 		if e, ok := errcode.Of(got); ok != (c.code != 0) || ok && e.Code() != c.code {
-			t.Errorf("%v: the client is told %v", c.err, got)
+			t.Errorf("%v: client error is %v", c.err, got)
 		}
-		if route.Unreachable(c.err) != c.held {
-			t.Errorf("%v: unreachable %v", c.err, !c.held)
+		if route.IsUnreachable(c.err) != c.buffered {
+			t.Errorf("%v: unreachable %v", c.err, !c.buffered)
 		}
 	}
 }
 
-// A statement that is tried again gets the values that it had, and then others. The next statement gets its own.
-func TestOnce(t *testing.T) {
-	var drawn int64
-	draw := func() (int64, error) { drawn++; return drawn, nil }
-	b := fresh(t, nil)
-	for i, try := range []struct {
-		again bool
+// A retried statement first gets the values of its earlier attempts, then new ones. The next statement gets only new values.
+func TestRetryReusesMemoizedValues(t *testing.T) {
+	var counter int64
+	next := func() (int64, error) { counter++; return counter, nil }
+	b := newTestBackend(t, nil)
+	for i, attempt := range []struct {
+		retry bool
 		want  []int64
 	}{{false, []int64{1, 2}}, {true, []int64{1}}, {true, []int64{1, 2, 3}}, {true, []int64{1, 2, 3}}, {false, []int64{4}}, {true, []int64{4, 5}}} {
-		if try.again {
-			b.Again()
+		if attempt.retry {
+			b.MarkRetry()
 		}
 		r := b.Statement(&target.Snapshot{})
-		for _, n := range try.want {
-			if got, err := exec.Once(r, "s", draw); err != nil || got != n {
-				t.Errorf("try %d: %d, %v; want %d", i+1, got, err, n)
+		for _, n := range attempt.want {
+			if got, err := exec.Once(r, "s", next); err != nil || got != n {
+				t.Errorf("attempt %d: %d, %v; want %d", i+1, got, err, n)
 			}
 		}
 		if got, err := exec.Once(r, fmt.Sprint("other ", i), func() (int64, error) { return -1, nil }); err != nil || got != -1 {
-			t.Errorf("try %d: another deed: %d, %v", i+1, got, err)
+			t.Errorf("attempt %d: unrelated side effect: %d, %v", i+1, got, err)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Describe prepares the text on a connection of the shard and returns the definitions of its parameters and columns.
+// Describe prepares a statement on the shard and returns its parameter and column definitions.
 func (b *Backend) Describe(sh *target.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
 	if p := b.Tx.find(sh); p != nil {
 		if params, cols, err = b.describeOn(p.Conn, text); err != nil {
@@ -22,19 +22,19 @@ func (b *Backend) Describe(sh *target.Shard, text *pool.Statement) (params, cols
 	if err != nil {
 		return nil, nil, err
 	}
-	var held route.Holding
+	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := b.Get(ep)
 		if err != nil {
-			if next, ok := b.HoldUnreachable(b.Waiting(), &held, sh, ep, err); ok {
+			if next, ok := b.BufferIfUnreachable(b.WaitContext(), &buffering, sh, ep, err); ok {
 				ep = next
 				continue
 			}
-			return nil, nil, held.Or(b.Unserved(ep, err))
+			return nil, nil, buffering.ErrOr(b.ConnectError(ep, err))
 		}
 		params, cols, err = b.describeOn(c, text)
 		var my *wire.MySQLError
-		if err == nil || errors.As(err, &my) && !route.Unreachable(my) {
+		if err == nil || errors.As(err, &my) && !route.IsUnreachable(my) {
 			c.Release()
 			return params, cols, err
 		}
@@ -42,17 +42,17 @@ func (b *Backend) Describe(sh *target.Shard, text *pool.Statement) (params, cols
 		if attempt == 0 {
 			continue
 		}
-		next, ok := b.Route.Hold(b.Waiting(), &held, sh, ep)
+		next, ok := b.Route.Buffer(b.WaitContext(), &buffering, sh, ep)
 		if !ok {
-			return nil, nil, held.Or(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
+			return nil, nil, buffering.ErrOr(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
 		}
 		ep = next
 	}
 }
 
-// describeFailed ends the transaction if the connection of one of its parts is lost.
-func (b *Backend) describeFailed(p *Part, err error) error {
-	if my, ok := errors.AsType[*wire.MySQLError](err); ok && !route.GoingDown(my) {
+// describeFailed rolls back the transaction if err means that the shard session's connection was lost.
+func (b *Backend) describeFailed(p *ShardSession, err error) error {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsDisconnect(my) {
 		return err
 	}
 	addr := p.Addr()
@@ -66,26 +66,26 @@ func (b *Backend) describeOn(c *pool.Conn, text *pool.Statement) (params, cols [
 		if err := CloseHandle(c, id); err != nil {
 			return nil, nil, err
 		}
-		c.Forget(text)
+		c.RemoveHandle(text)
 	}
-	b.Watch(c) // a server prepares nothing while the table is locked
+	b.Watch(c) // preparing blocks while the table is locked
 	ps, err := c.Prepare(b.ctx, text.SQL)
 	b.Unwatch(c)
 	if err != nil {
 		return nil, nil, err
 	}
-	return ps.Params, ps.Columns, b.KeepHandle(c, text, ps.ID)
+	return ps.Params, ps.Columns, b.CacheHandle(c, text, ps.ID)
 }
 
-// KeepHandle lets others use a handle, for which the oldest of the connection is closed when there are too many.
-func (b *Backend) KeepHandle(c *pool.Conn, text *pool.Statement, id uint32) error {
-	if old, evict := c.Keep(text, id); evict {
+// CacheHandle caches a prepared statement handle on c for reuse by any session. If the cache is full, it closes the oldest handle.
+func (b *Backend) CacheHandle(c *pool.Conn, text *pool.Statement, id uint32) error {
+	if old, evict := c.CacheHandle(text, id); evict {
 		return CloseHandle(c, old)
 	}
 	return nil
 }
 
-// CloseHandle sends COM_STMT_CLOSE, which has no answer.
+// CloseHandle sends COM_STMT_CLOSE, which has no response.
 func CloseHandle(c *pool.Conn, id uint32) error {
 	w := c.Wire()
 	w.SetSeq(0)
@@ -95,24 +95,23 @@ func CloseHandle(c *pool.Conn, id uint32) error {
 	return w.Flush()
 }
 
-// Handle returns the connection's handle for a statement, which is prepared there if it is not yet. The error is a
-// *Lost, or the server's own about the text.
+// Handle returns the statement's handle on c, preparing the statement if necessary. The error is either a *ConnLostError or the server's error for the statement.
 func (b *Backend) Handle(c *pool.Conn, text *pool.Statement) (uint32, error) {
 	if id, ok := c.Handle(text); ok {
 		return id, nil
 	}
-	b.Watch(c) // a server prepares nothing while the table is locked
+	b.Watch(c) // preparing blocks while the table is locked
 	ps, err := c.Prepare(b.ctx, text.SQL)
 	b.Unwatch(c)
 	if err != nil {
 		var my *wire.MySQLError
-		if errors.As(err, &my) && !route.GoingDown(my) {
+		if errors.As(err, &my) && !route.IsDisconnect(my) {
 			return 0, err
 		}
-		return 0, &Lost{Err: err}
+		return 0, &ConnLostError{Err: err}
 	}
-	if err := b.KeepHandle(c, text, ps.ID); err != nil {
-		return 0, &Lost{Err: err}
+	if err := b.CacheHandle(c, text, ps.ID); err != nil {
+		return 0, &ConnLostError{Err: err}
 	}
 	return ps.ID, nil
 }

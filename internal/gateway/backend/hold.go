@@ -14,75 +14,72 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// A session may have something on one server only, which is gone when that server is, or reigns no more: locks of rows for the time of a transaction; named locks, locked tables and temporary
-// tables for longer. Others may have the same locks by then, so nobody must go on as if they were there.
+// Some session state exists on a single server and is lost when that server fails or stops being primary. Row locks last for a transaction. Named locks, table locks and temporary tables last longer. Other clients may acquire the same locks after the loss, so the session must not continue as if it still held them.
 
-// LeavesTraces says whether a statement may leave a connection changed without a word in its answer: a procedure may have begun a transaction before it failed.
-func LeavesTraces(p *plan.Plan) bool { return p != nil && p.Class == plan.Other }
+// MayOpenTxn reports whether a statement can leave a transaction open without its response showing it. For example, a stored procedure can begin a transaction and then fail.
+func MayOpenTxn(p *plan.Plan) bool { return p != nil && p.Class == plan.Other }
 
-// Soils says whether others must not get a connection as the statement leaves it: a procedure, a stored function or the list of a LOAD DATA may have
-// set variables there, or taken named locks. What triggers do is not seen.
-func Soils(p *plan.Plan) bool {
-	return LeavesTraces(p) || p != nil && p.Uses.Soils()
+// DirtiesConn reports whether the connection must be reset after the statement, before another session uses it. A stored procedure, a stored function or a LOAD DATA column list can set variables or take named locks. Side effects of triggers are not detected.
+func DirtiesConn(p *plan.Plan) bool {
+	return MayOpenTxn(p) || p != nil && p.Uses.TaintsConnection()
 }
 
-// mayLock takes note of a statement that may lock rows which it does not write.
-func (p *Part) mayLock(pl *plan.Plan, locks bool) {
-	p.locks = p.locks || locks || pl != nil && (pl.Locks || pl.Class == plan.Other)
-	p.Conn.Dirty = p.Conn.Dirty || Soils(pl)
+// noteLocking records whether a statement may lock rows that it does not write.
+func (p *ShardSession) noteLocking(pl *plan.Plan, locks bool) {
+	p.rowLocks = p.rowLocks || locks || pl != nil && (pl.Locks || pl.Class == plan.Other)
+	p.Conn.Dirty = p.Conn.Dirty || DirtiesConn(pl)
 }
 
-// MayLock takes note of a statement that is about to run on the part.
-func (b *Backend) MayLock(p *Part, pl *plan.Plan) { p.mayLock(pl, false) }
+// NoteLocking records the possible locks and side effects of a statement that is about to run on p.
+func (b *Backend) NoteLocking(p *ShardSession, pl *plan.Plan) { p.noteLocking(pl, false) }
 
-// maxNamed is how many named locks a session may have on a connection that it gives back once they are free.
-const maxNamed = 100
+// maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays reserved even after the locks are released.
+const maxNamedLocks = 100
 
-// anyLock stands in Part.named for locks that nobody asks for again: the connection is kept until the session ends.
-const anyLock = ""
+// untrackedLock is a placeholder in ShardSession.namedLocks for locks that cannot be checked by name. It keeps the connection reserved until the session ends.
+const untrackedLock = ""
 
-// hasLocked takes note of a statement that took or freed named locks. The statement's answer doesn't tell: it may be any expression, and who takes a lock
-// twice has to free it twice. So the server is asked which locks the session has.
-func (b *Backend) hasLocked(p *Part, sql []byte, locks rewrite.Locks) {
-	names := slices.Clone(p.named)
-	if locks == rewrite.TakesLock {
+// refreshNamedLocks asks the server which named locks the session holds after a statement acquired or released some. The statement's result is not sufficient: it can be any expression, and a lock acquired twice must be released twice.
+func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.Locks) {
+	names := slices.Clone(p.namedLocks)
+	if locks == rewrite.AcquiresLock {
 		names = append(names, lockNames(sql, b.Mode)...)
 		slices.Sort(names)
 		names = slices.Compact(names)
 	}
-	if len(names) == 0 || locks < rewrite.FreesLock {
+	if len(names) == 0 || locks < rewrite.ReleasesLock {
 		return
 	}
-	if len(names) > maxNamed || names[0] == anyLock {
-		p.named = []string{anyLock}
+	if len(names) > maxNamedLocks || names[0] == untrackedLock {
+		p.namedLocks = []string{untrackedLock}
 		return
 	}
 	const before, after = "IS_USED_LOCK(", ") <=> CONNECTION_ID()"
 	_, rows, err := QueryAll(b.ctx, p.Conn, "SELECT "+before+strings.Join(names, after+", "+before)+after, 1)
-	p.named = names // also on a connection that has just broken: whoever uses it next finds out
+	p.namedLocks = names // even if the connection just broke; its next use detects that
 	if err == nil && len(rows) == 1 && len(rows[0]) == len(names) {
-		p.named = nil
+		p.namedLocks = nil
 		for i, name := range names {
 			if string(rows[0][i]) != "0" {
-				p.named = append(p.named, name)
+				p.namedLocks = append(p.namedLocks, name)
 			}
 		}
 	}
 }
 
-// lockNames returns the names of the locks that a statement takes, as SQL, and anyLock for those that are no constants.
+// lockNames returns the names of the locks that a statement acquires, as SQL expressions. It returns untrackedLock for a name that is not constant.
 func lockNames(sql []byte, mode parse.Mode) []string {
 	stmt, err := parse.Parse(sql, mode)
 	if err != nil {
-		return []string{anyLock}
+		return []string{untrackedLock}
 	}
 	var names []string
 	parse.Walk(stmt, func(n parse.Node) bool {
 		if f, ok := n.(*parse.FuncCall); ok && f.Name == "GET_LOCK" && len(f.Args) > 0 {
 			span := f.Args[0].Range()
 			name := string(span.Text(sql))
-			if !isConstant(f.Args[0]) || strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r > '~' }) { // it may mean another name once settings change
-				name = anyLock
+			if !isConstant(f.Args[0]) || strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r > '~' }) { // its meaning depends on session settings
+				name = untrackedLock
 			}
 			names = append(names, name)
 		}
@@ -106,39 +103,39 @@ func isConstant(e parse.Expr) bool {
 	return constant
 }
 
-// keeps says whether the session has something there that outlives its transactions.
-func (p *Part) keeps() bool { return p.holds || p.temporary || len(p.named) > 0 }
+// reserved reports whether the connection has session state that outlives transactions.
+func (p *ShardSession) reserved() bool { return p.tableLocks || p.tempTables || len(p.namedLocks) > 0 }
 
-// intact returns why a part has nothing any more of what it had, nil if it has all.
-func (b *Backend) intact(p *Part) error {
+// checkShardSession returns an error if p has lost its server-side state, because the connection was closed or the primary changed.
+func (b *Backend) checkShardSession(p *ShardSession) error {
 	if err := p.Conn.Wire().CheckIdle(); err != nil {
-		return fmt.Errorf("its server has closed the connection: %w", err)
+		return fmt.Errorf("the server closed the connection: %w", err)
 	}
-	if now := b.Route.Reigning(p.shard); now != "" && now != p.Addr() {
-		return fmt.Errorf("the shard's primary is at %s by now", now)
+	if primary := b.Route.PrimaryAddr(p.shard); primary != "" && primary != p.Addr() {
+		return fmt.Errorf("the shard's primary is now at %s", primary)
 	}
 	return nil
 }
 
-// hasLocks ends a transaction that is about to commit writes, if it has lost the locks of rows that it read for them on other shards.
-func (b *Backend) hasLocks() error {
-	for _, p := range b.Tx.parts {
-		if !p.live() || p.wrote || !p.locks && !b.readsLock() {
+// checkRowLocks runs before writes are committed. It rolls back the transaction if a shard on which it only read has lost row locks that the writes may depend on.
+func (b *Backend) checkRowLocks() error {
+	for _, p := range b.Tx.shardSessions {
+		if !p.mayBeInTxn() || p.wrote || !p.rowLocks && !b.isSerializable() {
 			continue
 		}
-		p.locks = true
-		if err := b.intact(p); err != nil {
+		p.rowLocks = true
+		if err := b.checkShardSession(p); err != nil {
 			addr := p.Addr()
 			b.Drop(p)
 			b.Rollback()
-			return errcode.Wrap(errcode.TxnRolledBack, err, "its locks at "+addr+" are gone")
+			return errcode.Wrap(errcode.TxnRolledBack, err, "its row locks on "+addr+" were lost")
 		}
 	}
 	return nil
 }
 
-// readsLock says whether each read locks its rows.
-func (b *Backend) readsLock() bool {
+// isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row locks.
+func (b *Backend) isSerializable() bool {
 	texts := b.Tx.next
 	if b.Settings != nil {
 		texts = append(slices.Clone(texts), b.Settings.SQL)
@@ -146,30 +143,29 @@ func (b *Backend) readsLock() bool {
 	return slices.ContainsFunc(texts, func(s string) bool { return strings.Contains(strings.ToUpper(s), "SERIALIZABLE") })
 }
 
-// Lose takes note that what a part's server was sent last has failed with err, so that the transaction can't go on there. A part that keeps something is kept if its server lives on: only a table
-// may be closed.
-func (b *Backend) Lose(p *Part, err error) {
-	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || !route.RefusedWrite(my) || !p.keeps() {
+// FailShardSession handles an error after which the transaction cannot continue on p. It drops p, unless the connection is reserved and the server only rejected a write. In that case writes may be blocked for just one table.
+func (b *Backend) FailShardSession(p *ShardSession, err error) {
+	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || !route.IsReadOnly(my) || !p.reserved() {
 		b.Drop(p)
 		return
 	}
-	p.unsure = true // a procedure may have begun a transaction before
+	p.maybeBegun = true // a procedure may have begun a transaction first
 }
 
-// Intact fails with the client's error if the session has lost something that outlives transactions. Like a server's own session it can't go on then. Nothing may run.
-func (b *Backend) Intact() error {
-	if !b.Tx.reserved && !b.bereft {
+// CheckReservedConns returns a client error if the session has lost state that outlives transactions. As with a direct MySQL connection, the session cannot continue after that. It must not be called while a statement is running.
+func (b *Backend) CheckReservedConns() error {
+	if !b.Tx.reserved && !b.stateLost {
 		return nil
 	}
-	for _, p := range slices.Clone(b.Tx.parts) {
+	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		switch {
-		case p.live() && !p.keeps(): // the transaction's next statement, or its commit, finds out
-		case b.intact(p) == nil:
+		case p.mayBeInTxn() && !p.reserved(): // detected by the next statement or the commit
+		case b.checkShardSession(p) == nil:
 		default:
-			b.Drop(p) // nothing is lost with one that keeps nothing
+			b.Drop(p) // harmless if the connection is not reserved
 		}
 	}
-	if b.bereft {
+	if b.stateLost {
 		return errcode.New(errcode.SessionLost)
 	}
 	return nil

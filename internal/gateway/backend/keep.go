@@ -6,22 +6,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// Keep makes the session keep a connection, of its transaction or of one statement, until Leave is called as often.
-func (b *Backend) Keep(c *pool.Conn) { b.kept = append(b.kept, c) }
+// Pin keeps c out of the pool until a matching call to Unpin. c can belong to the transaction or to a single statement.
+func (b *Backend) Pin(c *pool.Conn) { b.pinned = append(b.pinned, c) }
 
-// Leave ends Keep. The connection goes back to its pool, unless it is kept for something else or is the transaction's.
-func (b *Backend) Leave(c *pool.Conn) {
-	if i := slices.Index(b.kept, c); i >= 0 {
-		b.kept = slices.Delete(b.kept, i, i+1)
+// Unpin undoes one call to Pin. The connection returns to its pool unless it is still pinned or belongs to the transaction.
+func (b *Backend) Unpin(c *pool.Conn) {
+	if i := slices.Index(b.pinned, c); i >= 0 {
+		b.pinned = slices.Delete(b.pinned, i, i+1)
 	}
-	if b.PartOf(c) == nil {
-		b.giveUp(c)
+	if b.ShardSessionOf(c) == nil {
+		b.releaseUnlessPinned(c)
 	}
 }
 
-// PartOf returns the transaction's part whose connection c is, or nil.
-func (b *Backend) PartOf(c *pool.Conn) *Part {
-	for _, p := range b.Tx.parts {
+// ShardSessionOf returns the shard session that owns c, or nil.
+func (b *Backend) ShardSessionOf(c *pool.Conn) *ShardSession {
+	for _, p := range b.Tx.shardSessions {
 		if p.Conn == c {
 			return p
 		}
@@ -29,9 +29,9 @@ func (b *Backend) PartOf(c *pool.Conn) *Part {
 	return nil
 }
 
-// giveUp gives a connection back that the transaction has no more use for, unless it is kept.
-func (b *Backend) giveUp(c *pool.Conn) {
-	if !slices.Contains(b.kept, c) {
+// releaseUnlessPinned returns a connection that the transaction no longer needs to its pool, unless it is pinned.
+func (b *Backend) releaseUnlessPinned(c *pool.Conn) {
+	if !slices.Contains(b.pinned, c) {
 		c.Release()
 	}
 }

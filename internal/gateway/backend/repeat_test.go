@@ -12,8 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// TestCoordinatorFirst holds that the one part that can't be replayed exactly becomes the coordinator, and that there is no
-// atomic commit with two.
+// TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator, and that an atomic commit is rejected if there are two.
 func TestCoordinatorFirst(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -24,13 +23,13 @@ func TestCoordinatorFirst(t *testing.T) {
 		{"none", "a b c", "a", 0},
 		{"the first", "a=LIMIT b", "a", 0},
 		{"another", "a b c=UUID()", "c", 0},
-		{"two", "a b=LIMIT c=RAND()", "", errcode.NotRepeatable},
+		{"two", "a b=LIMIT c=RAND()", "", errcode.NotReplayable},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var parts []*Part
+			var parts []*ShardSession
 			for _, p := range strings.Fields(c.parts) {
-				name, why, _ := strings.Cut(p, "=")
-				parts = append(parts, &Part{shard: &target.Shard{Keyspace: &target.Keyspace{Name: "k"}, Name: name}, inexact: why})
+				name, reason, _ := strings.Cut(p, "=")
+				parts = append(parts, &ShardSession{shard: &target.Shard{Keyspace: &target.Keyspace{Name: "k"}, Name: name}, unsafeReason: reason})
 			}
 			n := len(parts)
 			err := coordinatorFirst(parts)
@@ -45,34 +44,33 @@ func TestCoordinatorFirst(t *testing.T) {
 				t.Errorf("first %s of %v, want %s", parts[0].shard.Name, seen, c.first)
 			}
 			if err != nil && !strings.Contains(err.Error(), "k/b (LIMIT) and on k/c (RAND())") {
-				t.Errorf("the error does not say what and where: %v", err)
+				t.Errorf("error does not name the shards and reasons: %v", err)
 			}
 		})
 	}
 }
 
-// A schema change commits before and after itself, so a later commit has nothing of it to repeat; one of a temporary table
-// does not commit, and can't be repeated.
-func TestSchemaChangeIsNoPart(t *testing.T) {
+// DDL commits implicitly, so it is not recorded for replay. DDL on a temporary table does not commit and is unsafe for replay.
+func TestDDLIsNotReplayed(t *testing.T) {
 	for _, c := range []struct {
-		name  string
-		uses  plan.Uses
-		wrote bool
-		why   string
+		name   string
+		uses   plan.Uses
+		wrote  bool
+		reason string
 	}{
 		{"table", 0, false, ""},
 		{"temporary table", plan.UsesTempTable, true, "ddl statement"},
 	} {
 		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic}}
-		p := &Part{Conn: &pool.Conn{}, begun: true}
-		b.Wrote(p, Written{Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS")})
-		if p.wrote != c.wrote || p.inexact != c.why || len(p.redo) > 0 != c.wrote {
-			t.Errorf("%s: wrote %v, %d statements to repeat, inexact %q", c.name, p.wrote, len(p.redo), p.inexact)
+		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
+		b.RecordWrite(p, WriteRecord{Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS")})
+		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
+			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)
 		}
 	}
 }
 
-func TestDrawnLiteral(t *testing.T) {
+func TestTypedLiteral(t *testing.T) {
 	for _, c := range []struct {
 		column wire.Column
 		value  string
@@ -85,7 +83,7 @@ func TestDrawnLiteral(t *testing.T) {
 		{wire.Column{Type: wire.TypeVarString, Charset: 63}, "\x00a", "x'0061'"},
 		{wire.Column{Type: wire.TypeVarString, Charset: 45}, "6ccd780c", "'6ccd780c'"},
 	} {
-		if got := drawnLiteral(c.column, []byte(c.value)); got != c.want {
+		if got := typedLiteral(c.column, []byte(c.value)); got != c.want {
 			t.Errorf("%q of type %d: %s, want %s", c.value, c.column.Type, got, c.want)
 		}
 	}

@@ -10,8 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Run runs a plan of either kind and hands its rows to a sink. After exec.ErrSpread nothing was done: the statement has to be
-// planned without its constants.
+// Run executes a fast-path or general plan and sends its rows to sink. If it returns exec.ErrNeedsScatter, nothing was executed, and the caller must plan the statement again without relying on its literals.
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
 	r.plan = p
@@ -42,10 +41,10 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	return rows.OK(), nil
 }
 
-// CopyResults hands an answer's rows to a sink, those of all its results if the sink takes several.
+// CopyResults copies a response's rows to sink. It copies all result sets if sink supports more than one.
 func CopyResults(rows exec.Rows, sink exec.Sink) error {
-	several, ok := rows.(interface{ NextResult() bool })
-	into, takes := sink.(interface{ NextResult(wire.OK) error })
+	multiRows, ok := rows.(interface{ NextResult() bool })
+	multiSink, sinkIsMulti := sink.(interface{ NextResult(wire.OK) error })
 	for {
 		if cols := rows.Columns(); len(cols) > 0 {
 			if err := sink.Columns(cols); err != nil {
@@ -58,13 +57,13 @@ func CopyResults(rows exec.Rows, sink exec.Sink) error {
 			}
 		}
 		end := rows.OK()
-		if !ok || !takes || end.Status&wire.StatusMoreResults == 0 {
+		if !ok || !sinkIsMulti || end.Status&wire.StatusMoreResults == 0 {
 			return nil
 		}
-		if !several.NextResult() {
-			return nil // an error, which Close returns
+		if !multiRows.NextResult() {
+			return nil // Close returns the error
 		}
-		if err := into.NextResult(end); err != nil {
+		if err := multiSink.NextResult(end); err != nil {
 			return err
 		}
 	}

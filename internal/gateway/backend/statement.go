@@ -20,36 +20,36 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Statement is one statement's run, and what its executor sees of the session: exec.Session.
+// Statement is the execution state of one statement. It implements exec.Session.
 type Statement struct {
 	b    *Backend
 	snap *target.Snapshot
 	plan *plan.Plan
-	// locks is what it does with named locks.
+	// locks describes how the statement uses named locks.
 	locks rewrite.Locks
-	// InsertID is what LAST_INSERT_ID() is after the statement, 0 if that does not change.
+	// InsertID is the new value of LAST_INSERT_ID(), or 0 if it is unchanged.
 	InsertID uint64
-	// Found is what FOUND_ROWS() is after the statement, if HasFound.
+	// Found is the new value of FOUND_ROWS() if HasFound is set.
 	Found    uint64
 	HasFound bool
-	// Warnings are those of the shards, guarded by the backend's partMu while the statement runs.
+	// Warnings holds the warnings from all shards. Backend.txMu guards it while the statement runs.
 	Warnings []Warning
 }
 
-// InTransaction says whether the client has begun a transaction, or is always in one.
+// InTransaction reports whether the client has begun a transaction or disabled autocommit.
 func (r *Statement) InTransaction() bool { return r.b.Tx.explicit || !r.b.Tx.Autocommit }
 
-// Snapshot is the topology under which the statement runs.
+// Snapshot returns the topology snapshot that the statement uses.
 func (r *Statement) Snapshot() *target.Snapshot { return r.snap }
 
-// Statement begins a statement's run under a snapshot of the topology.
+// Statement starts the execution of a statement with the given topology snapshot.
 func (b *Backend) Statement(snap *target.Snapshot) *Statement {
-	b.deeds.begin()
+	b.effects.begin()
 	return &Statement{b: b, snap: snap}
 }
 
-// Locking is Statement for one that has to do with named locks.
-func (b *Backend) Locking(snap *target.Snapshot, locks rewrite.Locks) *Statement {
+// LockingStatement is like Statement, for a statement that uses named locks.
+func (b *Backend) LockingStatement(snap *target.Snapshot, locks rewrite.Locks) *Statement {
 	return &Statement{b: b, snap: snap, locks: locks}
 }
 
@@ -67,7 +67,7 @@ func (r *Statement) shard(ref exec.ShardRef) (*target.Shard, error) {
 	return sh, nil
 }
 
-// Shards returns the serving shards of a keyspace, sorted by range; the forced one alone after USE ks:shard.
+// Shards returns the serving shards of a keyspace, sorted by key range. After USE ks:shard it returns only that shard.
 func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	ks := r.snap.Keyspaces[keyspace]
 	if ks == nil {
@@ -89,54 +89,54 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	return infos, nil
 }
 
-// Query runs one statement on one shard. Different shards may be asked at the same time.
+// Query runs one statement on one shard. Calls for different shards may be concurrent.
 func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	sh, err := r.shard(ref)
 	if err != nil {
 		return nil, err
 	}
 	b := r.b
-	b.partMu.Lock()
+	b.txMu.Lock()
 	active := b.Tx.Active()
-	b.partMu.Unlock()
-	waiting, end := b.waitingWithin(ctx)
+	b.txMu.Unlock()
+	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
 	if !active {
-		ep, err := b.Route.Endpoint(waiting, sh, q.Write || q.Lock)
+		ep, err := b.Route.Endpoint(waitCtx, sh, q.Write || q.Lock)
 		if err != nil {
 			return nil, b.orInterrupted(err)
 		}
-		return r.alone(ctx, waiting, sh, ep, q)
+		return r.queryAutocommit(ctx, waitCtx, sh, ep, q)
 	}
-	if err := b.MayRun(sh, q.Write); err != nil {
+	if err := b.CheckShardAllowed(sh, q.Write); err != nil {
 		return nil, err
 	}
-	p, err := b.Part(waiting, sh, q.Write || q.Lock)
+	p, err := b.ShardSession(waitCtx, sh, q.Write || q.Lock)
 	if err != nil {
 		return nil, err
 	}
 	if err := b.BeginOn(ctx, p); err != nil {
-		return nil, r.lost(p, err, false)
+		return nil, r.handleTxnError(p, err, false)
 	}
-	p.mayLock(r.plan, q.Lock)
+	p.noteLocking(r.plan, q.Lock)
 	b.track(p.Conn, true)
 	began := time.Now()
 	rows, err := p.Conn.QueryBytes(ctx, q.SQL)
 	if err != nil {
 		b.track(p.Conn, false)
-		return nil, r.lost(p, err, q.Write)
+		return nil, r.handleTxnError(p, err, q.Write)
 	}
 	return &shardRows{Rows: rows, b: b, conn: p.Conn, done: func(err error) error {
 		b.track(p.Conn, false)
 		if err != nil {
-			return r.lost(p, err, q.Write)
+			return r.handleTxnError(p, err, q.Write)
 		}
-		b.partMu.Lock()
-		defer b.partMu.Unlock()
+		b.txMu.Lock()
+		defer b.txMu.Unlock()
 		ok := rows.OK()
-		p.begun, p.unsure = ok.Status&wire.StatusInTrans != 0, false
+		p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 		if q.Write {
-			b.Wrote(p, Written{Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0, Committed: b.CommitsAlone(p, nil)})
+			b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0, Committed: b.Autocommits(p, nil)})
 		}
 		if ok.Warnings > 0 {
 			r.Warnings = b.Warnings(p.Conn, r.Warnings)
@@ -145,34 +145,33 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	}}, nil
 }
 
-// alone runs a statement outside a transaction, on a connection of its own for as long as its rows are read. What it waits
-// for but the answer it waits for no longer than waiting.
-func (r *Statement) alone(ctx, waiting context.Context, sh *target.Shard, ep *target.Endpoint, q exec.Query) (exec.Rows, error) {
+// queryAutocommit runs a statement outside a transaction and holds a pooled connection until the rows are closed. waitCtx bounds every wait except the wait for the server's response.
+func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *target.Shard, ep *target.Endpoint, q exec.Query) (exec.Rows, error) {
 	b := r.b
-	var held route.Holding
+	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
-		c, err := ep.Get(waiting, b.Class, b.Settings)
+		c, err := ep.Get(waitCtx, b.Class, b.Settings)
 		if err != nil {
-			if next, ok := b.HoldUnreachable(waiting, &held, sh, ep, err); ok {
+			if next, ok := b.BufferIfUnreachable(waitCtx, &buffering, sh, ep, err); ok {
 				ep = next
 				continue
 			}
-			return nil, held.Or(b.Unserved(ep, err))
+			return nil, buffering.ErrOr(b.ConnectError(ep, err))
 		}
 		c.KillHard.Store(q.Write && b.cfg.MariaDB)
-		c.Dirty = c.Dirty || Soils(r.plan)
+		c.Dirty = c.Dirty || DirtiesConn(r.plan)
 		b.track(c, true)
 		rows, err := c.QueryBytes(ctx, q.SQL)
 		if err == nil {
-			return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error { return r.aloneDone(sh, c, rows.OK(), err, q.Write) }}, nil
+			return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error { return r.finishAutocommit(sh, c, rows.OK(), err, q.Write) }}, nil
 		}
-		if !broken(err) {
+		if !isConnBroken(err) {
 			b.releaseFailed(c, r.plan)
 			return nil, err
 		}
 		b.track(c, false)
 		c.Discard()
-		if q.Write && !b.Route.ChangedNothing(waiting, sh, c, err) {
+		if q.Write && !b.Route.WriteNotApplied(waitCtx, sh, c, err) {
 			return nil, errcode.New(errcode.OutcomeUnknownClose)
 		}
 		if ctx.Err() != nil || b.Interrupted() != nil {
@@ -181,26 +180,25 @@ func (r *Statement) alone(ctx, waiting context.Context, sh *target.Shard, ep *ta
 		if attempt == 0 {
 			continue
 		}
-		next, ok := b.Route.Hold(waiting, &held, sh, ep)
+		next, ok := b.Route.Buffer(waitCtx, &buffering, sh, ep)
 		if !ok {
-			return nil, held.Or(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
+			return nil, buffering.ErrOr(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
 		}
 		ep = next
 	}
 }
 
-// broken says whether after an error the connection is of no use, and nobody can say what became of what was sent on it.
-func broken(err error) bool {
+// isConnBroken reports whether err leaves the connection unusable and the outcome of its last statement unknown.
+func isConnBroken(err error) bool {
 	var my *wire.MySQLError
-	return !errors.As(err, &my) || route.GoingDown(my)
+	return !errors.As(err, &my) || route.IsDisconnect(my)
 }
 
-// aloneDone ends the loan of a connection to one statement outside a transaction, and returns the error for the client. A transaction that
-// the statement, a procedure's call, left open becomes the session's.
-func (r *Statement) aloneDone(sh *target.Shard, c *pool.Conn, ok wire.OK, err error, write bool) error {
+// finishAutocommit releases the connection of a statement that ran outside a transaction, and returns the error for the client. If a stored procedure left a transaction open, the session adopts it.
+func (r *Statement) finishAutocommit(sh *target.Shard, c *pool.Conn, ok wire.OK, err error, write bool) error {
 	b := r.b
 	if err != nil {
-		if broken(err) {
+		if isConnBroken(err) {
 			c.Discard()
 			if _, coded := errcode.Of(err); write && !coded {
 				err = errcode.New(errcode.OutcomeUnknownClose)
@@ -209,129 +207,125 @@ func (r *Statement) aloneDone(sh *target.Shard, c *pool.Conn, ok wire.OK, err er
 		b.releaseFailed(c, r.plan)
 		return err
 	}
-	b.partMu.Lock()
-	defer b.partMu.Unlock()
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
 	if ok.Warnings > 0 {
 		r.Warnings = b.Warnings(c, r.Warnings)
 	}
 	if ok.Status&wire.StatusInTrans != 0 {
 		b.track(c, false)
-		b.Tx.parts = append(b.Tx.parts, handedOver(sh, c))
+		b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
 		return nil
 	}
 	b.release(c)
 	return nil
 }
 
-// On runs f on the session's connection to a shard: the transaction's, or one for this statement alone when there is none.
-// replay are the statements that f runs, for the redo of a transaction that writes; the last of them is the one of pl, whose ids
-// and counts f returns. Warnings are f's business.
-func (r *Statement) On(sh *target.Shard, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error)) (wire.OK, error) {
+// WithConn runs f on the transaction's connection to a shard, or on a pooled connection if there is no transaction. replay lists the statements that f runs, for the redo log of a write. The last one corresponds to pl, and f returns its insert ID and row counts. f is responsible for collecting warnings.
+func (r *Statement) WithConn(sh *target.Shard, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error)) (wire.OK, error) {
 	b := r.b
 	r.plan = pl
-	if err := b.MayRun(sh, q.Write); err != nil {
+	if err := b.CheckShardAllowed(sh, q.Write); err != nil {
 		return wire.OK{}, err
 	}
 	if !b.Tx.Active() {
-		ep, err := b.Route.Endpoint(b.Waiting(), sh, q.Write || q.Lock)
+		ep, err := b.Route.Endpoint(b.WaitContext(), sh, q.Write || q.Lock)
 		if err != nil {
 			return wire.OK{}, b.orInterrupted(err)
 		}
-		c, _, err := b.getHeld(b.Waiting(), sh, ep)
+		c, _, err := b.getBuffered(b.WaitContext(), sh, ep)
 		if err != nil {
 			return wire.OK{}, err
 		}
 		c.KillHard.Store(q.Write && b.cfg.MariaDB)
-		c.Dirty = c.Dirty || Soils(pl)
+		c.Dirty = c.Dirty || DirtiesConn(pl)
 		b.track(c, true)
 		ok, err := f(b.ctx, c)
-		return ok, r.aloneDone(sh, c, wire.OK{Status: ok.Status}, err, q.Write)
+		return ok, r.finishAutocommit(sh, c, wire.OK{Status: ok.Status}, err, q.Write)
 	}
-	p, err := b.Part(b.Waiting(), sh, q.Write || q.Lock)
+	p, err := b.ShardSession(b.WaitContext(), sh, q.Write || q.Lock)
 	if err != nil {
 		return wire.OK{}, err
 	}
 	if err := b.BeginOn(b.ctx, p); err != nil {
-		return wire.OK{}, r.lost(p, err, false)
+		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
-	p.mayLock(pl, false)
+	p.noteLocking(pl, false)
 	b.track(p.Conn, true)
 	began := time.Now()
 	ok, err := f(b.ctx, p.Conn)
-	b.hasLocked(p, q.SQL, r.locks) // also if it failed: what it took until then it has
+	b.refreshNamedLocks(p, q.SQL, r.locks) // a failed statement keeps the locks it already acquired
 	b.track(p.Conn, false)
 	if err != nil {
-		return ok, r.lost(p, err, q.Write)
+		return ok, r.handleTxnError(p, err, q.Write)
 	}
 	if q.Write {
 		last := len(replay) - 1
 		for _, sql := range replay[:last] {
-			b.Wrote(p, Written{SQL: sql, Began: began})
+			b.RecordWrite(p, WriteRecord{SQL: sql, Began: began})
 		}
-		b.Wrote(p, Written{Plan: r.plan, SQL: replay[last], Began: began, OK: ok})
+		b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: replay[last], Began: began, OK: ok})
 	}
-	b.After(p, pl, ok.Status, false, 0)
+	b.AfterStatement(p, pl, ok.Status, false, 0)
 	return ok, nil
 }
 
-// lost notes an error on a transaction's connection that ends the transaction there, and returns the error for the client. With sent it
-// befell a write.
-func (r *Statement) lost(p *Part, err error, sent bool) error {
+// handleTxnError handles an error on a transaction's connection, records whether it aborted the transaction, and returns the error for the client. sent is true if the failed statement was a write.
+func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error {
 	var my *wire.MySQLError
 	isMy := errors.As(err, &my)
-	unknown := sent && broken(err) && r.commitsAlone(p) && !r.b.PartChangedNothing(p, err)
-	r.b.partMu.Lock()
-	defer r.b.partMu.Unlock()
+	unknown := sent && isConnBroken(err) && r.autocommits(p) && !r.b.WriteNotAppliedOn(p, err)
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
 	if unknown {
 		r.b.Drop(p)
-		r.b.lost = errcode.New(errcode.OutcomeUnknownClose)
-		return r.b.lost
+		r.b.abortErr = errcode.New(errcode.OutcomeUnknownClose)
+		return r.b.abortErr
 	}
-	away := isMy && route.Unreachable(my) // it says good-bye on this connection
-	// A statement that is its own transaction is held, and tried again.
-	closed := isMy && route.RefusedWrite(my) && r.b.Tx.implicit == 0 && r.b.Route.Scope.Primary()
+	unreachable := isMy && route.IsUnreachable(my) // the server is closing this connection
+	// A single-statement transaction is buffered and retried instead.
+	writeRejected := isMy && route.IsReadOnly(my) && r.b.Tx.implicit == 0 && r.b.Route.Scope.Primary()
 	if isMy {
-		r.b.failedIn(p, r.plan)
+		r.b.noteFailure(p, r.plan)
 	}
-	if isMy && !away && !closed && !r.b.endsTransaction(my.Errno) {
-		if LeavesTraces(r.plan) { // what a procedure wrote before it failed is still there to be committed
+	if isMy && !unreachable && !writeRejected && !r.b.endsTransaction(my.Errno) {
+		if MayOpenTxn(r.plan) { // writes made before the procedure failed can still be committed
 			p.wrote = true
-			p.noRepeat("a procedure")
+			p.markReplayUnsafe("a procedure")
 		}
 		return err
 	}
 	switch {
-	case closed:
-		r.b.Lose(p, my)
-		err = errcode.Wrap(errcode.TxnRolledBack, err, takesNoWrites)
-	case isMy && !away: // rolled back by Recover, in case that a procedure has sent the number by itself
+	case writeRejected:
+		r.b.FailShardSession(p, my)
+		err = errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
+	case isMy && !unreachable: // RollbackIfAborted rolls back, as a procedure may have signaled the errno
 	default:
 		r.b.Drop(p)
 		err = errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to the server at "+p.server.Addr())
 	}
-	r.b.lost = cmp.Or(r.b.lost, err)
+	r.b.abortErr = cmp.Or(r.b.abortErr, err)
 	return err
 }
 
-func (r *Statement) commitsAlone(p *Part) bool {
-	r.b.partMu.Lock()
-	defer r.b.partMu.Unlock()
-	return r.b.CommitsAlone(p, r.plan)
+func (r *Statement) autocommits(p *ShardSession) bool {
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	return r.b.Autocommits(p, r.plan)
 }
 
-// Recover ends the transaction if a server has ended its part of it.
-func (b *Backend) Recover() {
-	if b.lost != nil {
-		b.lost = nil
+// RollbackIfAborted rolls back the transaction on all shards if one server has aborted it.
+func (b *Backend) RollbackIfAborted() {
+	if b.abortErr != nil {
+		b.abortErr = nil
 		b.Rollback()
 	}
-	b.Settle()
+	b.ReleaseIdleConns()
 }
 
 const stmtSavepoint = "SAVEPOINT pelorus_stmt"
 
-// EnterTxn makes what follows all or nothing over the shards, until exit is called. Inside an open transaction a
-// failed statement is taken back to where it began.
+// EnterTxn makes the following queries atomic across shards until the returned function is called. Inside an open transaction, a failed statement is rolled back to a savepoint.
 func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	b := r.b
 	if b.Tx.implicit > 0 {
@@ -344,7 +338,7 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	return func(err error) error {
 		b.Tx.implicit--
 		if err != nil {
-			b.lost = nil
+			b.abortErr = nil
 			b.Rollback()
 			return err
 		}
@@ -354,37 +348,37 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 
 func (r *Statement) enterStatement(ctx context.Context) (func(error) error, error) {
 	b := r.b
-	before := map[*Part]int{}
-	for _, p := range b.Tx.parts {
-		if !p.live() {
+	redoLen := map[*ShardSession]int{}
+	for _, p := range b.Tx.shardSessions {
+		if !p.mayBeInTxn() {
 			continue
 		}
 		if _, err := p.Conn.Exec(ctx, stmtSavepoint); err != nil {
-			return nil, r.lost(p, err, false)
+			return nil, r.handleTxnError(p, err, false)
 		}
-		before[p] = len(p.redo)
+		redoLen[p] = len(p.redo)
 	}
 	return func(err error) error {
-		if err == nil || b.lost != nil {
+		if err == nil || b.abortErr != nil {
 			return err
 		}
-		for _, p := range b.Tx.parts {
-			if !p.live() {
+		for _, p := range b.Tx.shardSessions {
+			if !p.mayBeInTxn() {
 				continue
 			}
-			n, was := before[p]
+			n, hasSavepoint := redoLen[p]
 			q := "ROLLBACK"
-			if was {
+			if hasSavepoint {
 				q = "ROLLBACK TO pelorus_stmt"
 			}
 			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
-				b.lost = errcode.Wrap(errcode.TxnRolledBack, rerr, "a statement that failed could not be taken back alone: "+err.Error())
-				return b.lost
+				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr, "cannot roll back only the failed statement: "+err.Error())
+				return b.abortErr
 			}
-			if was {
+			if hasSavepoint {
 				p.redo = p.redo[:n]
 			} else {
-				p.ended()
+				p.clearTxn()
 			}
 		}
 		return err
@@ -397,13 +391,13 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 	if err != nil {
 		return nil, err
 	}
-	waiting, end := r.b.waitingWithin(ctx)
+	waitCtx, end := r.b.waitContextWithin(ctx)
 	defer end()
-	ep, err := r.b.Route.Primary(waiting, sh)
+	ep, err := r.b.Route.Primary(waitCtx, sh)
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
 	}
-	c, _, err := r.b.getHeldAs(waiting, sh, ep, nil)
+	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -434,10 +428,10 @@ func (r *Statement) Sequence(ctx context.Context, seq *vschema.Table, n int64) (
 	})
 }
 
-// SetInsertID says what LAST_INSERT_ID() is after the statement.
+// SetInsertID sets the value of LAST_INSERT_ID() after the statement.
 func (r *Statement) SetInsertID(id uint64) { r.InsertID = id }
 
-// SetFoundRows says what FOUND_ROWS() is after the statement.
+// SetFoundRows sets the value of FOUND_ROWS() after the statement.
 func (r *Statement) SetFoundRows(n uint64) { r.Found, r.HasFound = n, true }
 
 // Note adds a note to the statement's warnings.
@@ -448,7 +442,7 @@ func (r *Statement) Note(code uint16, text string) {
 // Mode returns the session's lexical mode.
 func (r *Statement) Mode() parse.Mode { return r.b.Mode }
 
-// MaySee says whether the session's user may know of a keyspace's tables.
+// MaySee reports whether the session's user may see the keyspace's tables.
 func (r *Statement) MaySee(keyspace string) bool {
 	return r.b.Route.Visible == nil || r.b.Route.Visible(keyspace)
 }
@@ -456,31 +450,31 @@ func (r *Statement) MaySee(keyspace string) bool {
 // Limits returns the session's limits.
 func (r *Statement) Limits() exec.Limits {
 	l := r.b.cfg.Merge
-	l.Reserve = r.b.Grow
+	l.Reserve = r.b.TryReserveMemory
 	return l
 }
 
-// MariaDB says which family the servers are of.
+// MariaDB reports whether the servers are MariaDB.
 func (r *Statement) MariaDB() bool { return r.b.cfg.MariaDB }
 
-// shardRows gives the connection back when the rows were read.
+// shardRows is a shard's result. Closing it releases the connection.
 type shardRows struct {
 	*client.Rows
 	b    *Backend
 	conn *pool.Conn
-	// done ends the loan and returns the error for the client.
+	// done releases the connection and returns the error for the client.
 	done   func(error) error
 	closed bool
 }
 
-// Close drains the result and ends the loan of its connection.
+// Close drains the result and releases its connection.
 func (r *shardRows) Close() error {
 	if r.closed {
 		return nil
 	}
 	r.closed = true
-	if r.b.gone.Load() {
-		// Nobody reads what is left, which may be much: the server notices when its connection closes.
+	if r.b.abandoned.Load() {
+		// The client is gone and the remaining result may be large. Closing the connection makes the server stop sending it.
 		_ = r.conn.Kill()
 	}
 	err := r.Rows.Close()

@@ -19,59 +19,58 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Part is what a transaction has on one shard.
-type Part struct {
-	Conn   *pool.Conn
-	shard  *target.Shard
-	server *pool.Pool
-	begun  bool // START TRANSACTION was sent, or the server says that one is open
-	unsure bool // a statement failed under autocommit=0, and errors don't say whether a transaction is open
-	wrote  bool
-	redo   []redo.Statement
-	under  *pool.Settings // of the first statement of redo
-	// inexact is what keeps a replay from doing the same again, "" for nothing; temporary says that the connection has
-	// temporary tables, which no replay has.
-	inexact   string
-	temporary bool
-	// locks says that the transaction may have locks of rows here that it does not write, holds that the session has locked tables. named are the named locks that it has, as SQL.
-	locks, holds bool
-	named        []string
+// ShardSession is a session's connection to one shard, with the transaction state on that connection.
+type ShardSession struct {
+	Conn         *pool.Conn
+	shard        *target.Shard
+	server       *pool.Pool
+	begun        bool // START TRANSACTION was sent, or the server reports an open transaction
+	maybeBegun   bool // a statement failed with autocommit=0; ERR packets carry no status
+	wrote        bool
+	redo         []redo.Statement
+	redoSettings *pool.Settings // settings of the first redo statement
+	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is true if the connection has temporary tables, which do not exist during a replay.
+	unsafeReason string
+	tempTables   bool
+	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
+	rowLocks, tableLocks bool
+	namedLocks           []string
 }
 
-// live says whether the server may have a transaction open.
-func (p *Part) live() bool { return p.begun || p.unsure }
+// mayBeInTxn reports whether a transaction may be open on the server.
+func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 
-// ended takes note that the server has no transaction open any more.
-func (p *Part) ended() {
-	p.begun, p.unsure, p.wrote, p.locks, p.redo, p.under, p.inexact = false, false, false, false, nil, nil, ""
+// clearTxn records that the transaction on the server has ended.
+func (p *ShardSession) clearTxn() {
+	p.begun, p.maybeBegun, p.wrote, p.rowLocks, p.redo, p.redoSettings, p.unsafeReason = false, false, false, false, nil, nil, ""
 }
 
 // Txn is a session's transaction and the connections that it holds.
 type Txn struct {
-	Autocommit bool
-	Mode       txn.Mode // what becomes of a transaction that writes on several shards
-	explicit   bool     // BEGIN was given
-	implicit   int      // depth of transactions that the gateway opened around one statement
-	begin      string   // the statement that begins it on a shard
-	next       []string // SET TRANSACTION for the next one
-	reserved   bool     // the session keeps something on one of its connections, or is about to: temporary tables, locks
-	locked     bool     // LOCK TABLES was given
-	parts      []*Part
-	savepoints []string
-	redoBytes  int
+	Autocommit    bool
+	Mode          txn.Mode // how multi-shard writes are committed
+	explicit      bool     // the client sent BEGIN
+	implicit      int      // nesting depth of gateway-opened single-statement transactions
+	begin         string   // statement that begins the transaction on a shard
+	next          []string // SET TRANSACTION statements for the next transaction
+	reserved      bool     // a connection has, or is about to get, temporary tables or locks
+	locked        bool     // the client sent LOCK TABLES
+	shardSessions []*ShardSession
+	savepoints    []string
+	redoBytes     int
 }
 
-// Active says whether a statement has to run on the transaction's own connections.
+// Active reports whether statements must run on the transaction's connections.
 func (t *Txn) Active() bool {
-	return t.explicit || t.implicit > 0 || !t.Autocommit || t.reserved || len(t.parts) > 0 || len(t.next) > 0
+	return t.explicit || t.implicit > 0 || !t.Autocommit || t.reserved || len(t.shardSessions) > 0 || len(t.next) > 0
 }
 
-// Open says whether the client is inside a transaction.
+// Open reports whether the client is inside a transaction.
 func (t *Txn) Open() bool {
 	if t.explicit {
 		return true
 	}
-	for _, p := range t.parts {
+	for _, p := range t.shardSessions {
 		if p.begun {
 			return true
 		}
@@ -79,29 +78,29 @@ func (t *Txn) Open() bool {
 	return false
 }
 
-// Locked says whether LOCK TABLES was given and not taken back.
+// Locked reports whether LOCK TABLES is in effect.
 func (t *Txn) Locked() bool { return t.locked }
 
 // Chain begins the next transaction, as COMMIT AND CHAIN does after the commit.
 func (t *Txn) Chain() { t.explicit = true }
 
-// maxNext bounds the texts of SET TRANSACTION that wait for the next transaction: isolation levels and access modes are six.
-const maxNext = 12
+// maxSetTransaction limits the distinct SET TRANSACTION statements pending for the next transaction. There are only six isolation levels and access modes.
+const maxSetTransaction = 12
 
-// SetNext keeps a SET TRANSACTION statement for the next transaction.
+// SetNext stores a SET TRANSACTION statement for the next transaction.
 func (t *Txn) SetNext(text string) error {
 	if slices.Contains(t.next, text) {
 		return nil
 	}
-	if len(t.next) >= maxNext {
-		return errcode.New(errcode.StatementLimit, "SET TRANSACTION before one transaction", maxNext)
+	if len(t.next) >= maxSetTransaction {
+		return errcode.New(errcode.StatementLimit, "SET TRANSACTION statements per transaction", maxSetTransaction)
 	}
 	t.next = append(slices.Clone(t.next), text)
 	return nil
 }
 
-func (t *Txn) find(sh *target.Shard) *Part {
-	for _, p := range t.parts {
+func (t *Txn) find(sh *target.Shard) *ShardSession {
+	for _, p := range t.shardSessions {
 		if p.shard.Name == sh.Name && p.shard.Keyspace.Name == sh.Keyspace.Name {
 			return p
 		}
@@ -109,41 +108,41 @@ func (t *Txn) find(sh *target.Shard) *Part {
 	return nil
 }
 
-// Adopt makes a connection part of the transaction, on which a statement, a procedure's call, has begun one.
+// Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
 func (b *Backend) Adopt(sh *target.Shard, c *pool.Conn) {
-	b.Tx.parts = append(b.Tx.parts, handedOver(sh, c))
+	b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
 }
 
-// Addr is the address of the part's server.
-func (p *Part) Addr() string { return p.server.Addr() }
+// Addr returns the server's address.
+func (p *ShardSession) Addr() string { return p.server.Addr() }
 
-// Reset gives everything back, and is as after a login then.
+// Reset rolls back, releases all connections and restores the transaction state of a new session.
 func (b *Backend) Reset() {
 	b.Rollback()
-	b.forsake()
-	b.Tx, b.bereft = Txn{Autocommit: true, Mode: txn.Atomic}, false
+	b.closeReservedConns()
+	b.Tx, b.stateLost = Txn{Autocommit: true, Mode: txn.Atomic}, false
 }
 
-// Close gives everything back, for good.
+// Close rolls back and releases all connections. The backend cannot be used afterwards.
 func (b *Backend) Close() {
 	b.Rollback()
-	b.forsake()
-	b.pause.Load().cancel(nil)
+	b.closeReservedConns()
+	b.wait.Load().cancel(nil)
 }
 
-// Reserve announces a statement that makes a temporary table or takes a lock: the session keeps the connection on which it succeeds.
-func (b *Backend) Reserve() { b.Tx.reserved = true }
+// ReserveConn must be called before a statement that creates a temporary table or takes a lock. If the statement succeeds, its connection stays reserved for the session.
+func (b *Backend) ReserveConn() { b.Tx.reserved = true }
 
-// Change brings the connections that the session holds into its settings by a statement that has that effect.
-func (b *Backend) Change(sql string) error {
-	for _, p := range slices.Clone(b.Tx.parts) {
+// ApplySettings runs sql on every connection that the session holds. sql must bring a connection in line with b.Settings.
+func (b *Backend) ApplySettings(sql string) error {
+	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
 			return err
 		}
-		if p.live() {
-			p.remember(redo.Statement{SQL: []byte(sql)})
+		if p.mayBeInTxn() {
+			p.appendRedo(redo.Statement{SQL: []byte(sql)})
 		}
-		p.Conn.Adopt(b.Settings)
+		p.Conn.MarkSettings(b.Settings)
 	}
 	return nil
 }
@@ -152,28 +151,28 @@ func (b *Backend) Change(sql string) error {
 func (b *Backend) LockTables(shards []*target.Shard, sql string) error {
 	b.Tx.reserved, b.Tx.locked = true, true
 	for _, sh := range shards {
-		p, err := b.Part(b.Waiting(), sh, false)
+		p, err := b.ShardSession(b.WaitContext(), sh, false)
 		if err == nil {
 			b.track(p.Conn, true)
 			_, err = p.Conn.Exec(b.ctx, sql)
 			b.track(p.Conn, false)
-			p.holds = err == nil // if not, the server has freed what was locked before
+			p.tableLocks = err == nil // on failure the server has released the previous table locks
 		}
 		if err != nil {
-			_ = b.UnlockTables() // what it can't unlock it closes
+			_ = b.UnlockTables() // closes connections that it cannot unlock
 			return err
 		}
 	}
 	return nil
 }
 
-// UnlockTables runs UNLOCK TABLES wherever the session has a connection, and closes those that it has for nothing else.
+// UnlockTables runs UNLOCK TABLES on all of the session's connections, and closes those that are not reserved for another reason.
 func (b *Backend) UnlockTables() error {
 	var failed error
-	for _, p := range slices.Clone(b.Tx.parts) {
+	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		_, err := p.Conn.Exec(b.ctx, "UNLOCK TABLES")
-		p.holds = false
-		if err != nil || !p.keeps() {
+		p.tableLocks = false
+		if err != nil || !p.reserved() {
 			b.Drop(p)
 		}
 		failed = errors.Join(failed, err)
@@ -185,13 +184,12 @@ func (b *Backend) UnlockTables() error {
 
 const beginText = "START TRANSACTION"
 
-// Part returns the transaction's part on a shard, with a connection; it makes one when there is none, for which it waits no
-// longer than ctx.
-func (b *Backend) Part(ctx context.Context, sh *target.Shard, write bool) (*Part, error) {
+// ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for a connection.
+func (b *Backend) ShardSession(ctx context.Context, sh *target.Shard, write bool) (*ShardSession, error) {
 	t := &b.Tx
-	b.partMu.Lock()
+	b.txMu.Lock()
 	p := t.find(sh)
-	b.partMu.Unlock()
+	b.txMu.Unlock()
 	if p != nil {
 		return p, nil
 	}
@@ -199,59 +197,57 @@ func (b *Backend) Part(ctx context.Context, sh *target.Shard, write bool) (*Part
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, ep, err := b.getHeld(ctx, sh, ep)
+	c, ep, err := b.getBuffered(ctx, sh, ep)
 	if err != nil {
 		return nil, err
 	}
-	p = &Part{shard: sh, server: ep.Pool, Conn: c}
-	b.partMu.Lock()
-	defer b.partMu.Unlock()
+	p = &ShardSession{shard: sh, server: ep.Pool, Conn: c}
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
 	if old := t.find(sh); old != nil {
 		c.Release()
 		return old, nil
 	}
-	t.parts = append(t.parts, p)
+	t.shardSessions = append(t.shardSessions, p)
 	return p, nil
 }
 
-// getHeld returns a connection of the shard's server, and of which it is. While the primary changes it waits for the next: nothing has
-// happened on the shard yet.
-func (b *Backend) getHeld(ctx context.Context, sh *target.Shard, ep *target.Endpoint) (*pool.Conn, *target.Endpoint, error) {
-	return b.getHeldAs(ctx, sh, ep, b.Settings)
+// getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent it waits for the new primary. This is safe because nothing has run on the shard yet.
+func (b *Backend) getBuffered(ctx context.Context, sh *target.Shard, ep *target.Endpoint) (*pool.Conn, *target.Endpoint, error) {
+	return b.getBufferedWith(ctx, sh, ep, b.Settings)
 }
 
-func (b *Backend) getHeldAs(ctx context.Context, sh *target.Shard, ep *target.Endpoint, settings *pool.Settings) (*pool.Conn, *target.Endpoint, error) {
-	var held route.Holding
+func (b *Backend) getBufferedWith(ctx context.Context, sh *target.Shard, ep *target.Endpoint, settings *pool.Settings) (*pool.Conn, *target.Endpoint, error) {
+	var buffering route.BufferState
 	for {
 		c, err := ep.Get(ctx, b.Class, settings)
 		if err == nil {
 			return c, ep, nil
 		}
-		next, ok := b.HoldUnreachable(ctx, &held, sh, ep, err)
+		next, ok := b.BufferIfUnreachable(ctx, &buffering, sh, ep, err)
 		if !ok {
-			return nil, ep, held.Or(b.Unserved(ep, err))
+			return nil, ep, buffering.ErrOr(b.ConnectError(ep, err))
 		}
 		ep = next
 	}
 }
 
-// starts says whether a transaction begins with a statement of its own, and not with whatever comes first.
-func (t *Txn) starts() bool { return t.explicit || t.implicit > 0 }
+// needsBegin reports whether the transaction starts with START TRANSACTION, rather than implicitly with its first statement.
+func (t *Txn) needsBegin() bool { return t.explicit || t.implicit > 0 }
 
-// beginStatements are what begins the transaction on a part, with the savepoints that the client has set so far; none
-// if it has begun there or needs no statement.
-func (b *Backend) beginStatements(p *Part) []string {
-	if p.live() {
+// beginStatements returns the statements that begin the transaction on p, including the client's savepoints so far. It returns none if the transaction has already begun there or begins implicitly.
+func (b *Backend) beginStatements(p *ShardSession) []string {
+	if p.mayBeInTxn() {
 		return nil
 	}
-	if !b.Tx.starts() {
+	if !b.Tx.needsBegin() {
 		if b.Tx.Autocommit {
 			if len(b.Tx.next) > 0 {
-				p.Conn.Dirty = true // a statement that fails leaves the characteristics for the one after
+				p.Conn.Dirty = true // after a failure the characteristics apply to the next statement
 			}
 			return b.Tx.next
 		}
-		// Without autocommit the server begins by itself, but knows neither savepoints nor what was set for the next transaction.
+		// With autocommit off the server begins the transaction implicitly, but it lacks the savepoints and pending SET TRANSACTION statements.
 		if len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0 {
 			return nil
 		}
@@ -270,79 +266,76 @@ func (b *Backend) beginStatements(p *Part) []string {
 	return sqls
 }
 
-// plainBegin is never changed.
+// plainBegin must not be modified.
 var plainBegin = []string{beginText}
 
-// BeginOn starts the transaction on a part.
-func (b *Backend) BeginOn(ctx context.Context, p *Part) error {
+// BeginOn starts the transaction on p.
+func (b *Backend) BeginOn(ctx context.Context, p *ShardSession) error {
 	for _, q := range b.beginStatements(p) {
 		if _, err := p.Conn.Exec(ctx, q); err != nil {
 			return err
 		}
 	}
-	b.hasBegun(p)
+	b.markBegun(p)
 	return nil
 }
 
-// hasBegun takes note that the statements of beginStatements were accepted. A replay needs the savepoints too, to which
-// the client may go back later.
-func (b *Backend) hasBegun(p *Part) {
-	b.partMu.Lock() // others look at all parts
-	defer b.partMu.Unlock()
-	if p.live() || !b.Tx.starts() && (b.Tx.Autocommit || len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0) {
+// markBegun records that the statements from beginStatements succeeded. It adds the savepoints to the redo log, because the client may roll back to them later.
+func (b *Backend) markBegun(p *ShardSession) {
+	b.txMu.Lock() // other goroutines read all shard sessions
+	defer b.txMu.Unlock()
+	if p.mayBeInTxn() || !b.Tx.needsBegin() && (b.Tx.Autocommit || len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0) {
 		return
 	}
 	p.begun = true
 	for _, sp := range b.Tx.savepoints {
-		p.remember(redo.Statement{SQL: []byte("SAVEPOINT " + sp)})
+		p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + sp)})
 	}
 }
 
-// PipelineBegin writes what begins the transaction in front of the statement that comes next, so that both cost one round
-// trip. It returns how many answers to read with Pipelined before the statement's own.
-func (b *Backend) PipelineBegin(p *Part) (int, error) {
+// PipelineBegin writes the statements that begin the transaction without flushing, so that they share a round trip with the next statement. It returns the number of responses to read with ReadPipelined before that statement's response.
+func (b *Backend) PipelineBegin(p *ShardSession) (int, error) {
 	sqls := b.beginStatements(p)
 	w := p.Conn.Wire()
 	for _, q := range sqls {
 		w.SetSeq(0)
 		b.buf = append(append(b.buf[:0], wire.ComQuery), q...)
 		if err := w.WritePacket(b.buf); err != nil {
-			return 0, &Lost{Err: err}
+			return 0, &ConnLostError{Err: err}
 		}
 	}
 	return len(sqls), nil
 }
 
-// Pipelined reads the answers to PipelineBegin. After an error the connection is of no use: an answer is still to come.
-func (b *Backend) Pipelined(p *Part, n int) error {
+// ReadPipelined reads the responses to PipelineBegin. After an error the connection is unusable, because a response is still outstanding.
+func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
 	w := p.Conn.Wire()
 	for range n {
 		w.SetSeq(1)
 		packet, err := w.ReadPacket()
 		if err != nil {
-			return &Lost{Sent: true, Err: err}
+			return &ConnLostError{Sent: true, Err: err}
 		}
 		if wire.IsErr(packet) {
 			my, err := wire.ParseErr(packet)
 			if err != nil {
-				return &Lost{Sent: true, Err: err}
+				return &ConnLostError{Sent: true, Err: err}
 			}
-			return &Lost{Sent: true, Err: my}
+			return &ConnLostError{Sent: true, Err: my}
 		}
 	}
-	b.hasBegun(p)
+	b.markBegun(p)
 	return nil
 }
 
-// MayRun refuses a statement of the transaction for a shard: a second shard's write under transaction_mode=single, and any once other shards have rows that it has read or
-// changed, since its locks are gone with their servers' sessions. Recovered then ends the transaction.
-func (b *Backend) MayRun(sh *target.Shard, write bool) error {
-	b.partMu.Lock()
-	defer b.partMu.Unlock()
-	for _, p := range b.Tx.parts {
-		if p.live() && b.replaced(p.shard) {
-			b.lost = errcode.New(errcode.TxnRolledBack, "other shards have the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" by now")
-			return b.lost
+// CheckShardAllowed returns an error if the transaction may not run a statement on sh. With transaction_mode=single it rejects a write to a second shard. It rejects every statement once rows that the transaction used have moved to other shards, because its locks on them are lost. HandleError then rolls back the transaction.
+func (b *Backend) CheckShardAllowed(sh *target.Shard, write bool) error {
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() && b.shardReplaced(p.shard) {
+			b.abortErr = errcode.New(errcode.TxnRolledBack, "the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
+			return b.abortErr
 		}
 		if write && b.Tx.Mode == txn.Single && p.wrote && p.shard.Name != sh.Name {
 			return errcode.New(errcode.MultiShardInSingle, p.shard.Name, sh.Name)
@@ -351,198 +344,193 @@ func (b *Backend) MayRun(sh *target.Shard, write bool) error {
 	return nil
 }
 
-func (b *Backend) replaced(sh *target.Shard) bool {
-	ks := b.cfg.Targets.Now(sh)
+func (b *Backend) shardReplaced(sh *target.Shard) bool {
+	ks := b.cfg.Targets.CurrentKeyspace(sh)
 	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
 }
 
-// Recovered is Recover on the way of an error to the client. If the client's transaction has ended it is told that, whatever else failed at the same
-// time: else it would go on, and its COMMIT succeed without what it wrote before.
-func (b *Backend) Recovered(err error) error {
-	if b.lost != nil && (b.Tx.explicit || !b.Tx.Autocommit) {
-		err = b.lost
+// HandleError calls RollbackIfAborted and returns the error for the client. If the client's transaction was aborted, that error replaces err. Otherwise the client would continue, and its COMMIT would succeed without its earlier writes.
+func (b *Backend) HandleError(err error) error {
+	if b.abortErr != nil && (b.Tx.explicit || !b.Tx.Autocommit) {
+		err = b.abortErr
 	}
-	b.Recover()
+	b.RollbackIfAborted()
 	return err
 }
 
-// CommitsAlone says whether a write on the session's own connection is committed by the server as it ends, and so is not rolled back with
-// the connection: no transaction is open there, as after a named lock was taken, or it is DDL. A nil plan is no DDL.
-func (b *Backend) CommitsAlone(p *Part, pl *plan.Plan) bool {
+// Autocommits reports whether the server commits a write on p as soon as it completes, so that losing the connection does not roll it back. This is the case for DDL, and when no transaction is open, as on a connection reserved for a named lock. A nil plan is not DDL.
+func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 	if pl != nil && pl.Class == plan.DDL {
 		return true
 	}
-	return b.Tx.Autocommit && !b.Tx.starts() && !p.live()
+	return b.Tx.Autocommit && !b.Tx.needsBegin() && !p.mayBeInTxn()
 }
 
-// After follows what the server says of its transaction after a plan's statement.
-func (b *Backend) After(p *Part, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
+// AfterStatement updates the transaction state from the status flags or error number of a statement's response.
+func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
 	if isErr {
-		b.failedIn(p, pl)
+		b.noteFailure(p, pl)
 	}
 	switch {
 	case isErr && b.endsTransaction(errno):
-		b.Rollback() // here too: a procedure may have sent the number by itself
+		b.Rollback() // on p too, as a procedure may have signaled the errno
 	case isErr:
-		b.Settle()
+		b.ReleaseIdleConns()
 	case status&wire.StatusInTrans != 0:
 		p.begun = true
-	case p.live() || !b.Tx.starts():
+	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all.
-		b.endPart(p)
+		b.endShardTxn(p)
 	}
 }
 
-// failedIn takes note of a plan's statement that failed. A procedure may have begun a transaction before.
-func (b *Backend) failedIn(p *Part, pl *plan.Plan) {
-	if !b.Tx.starts() && (!b.Tx.Autocommit || LeavesTraces(pl)) {
-		p.unsure = true
+// noteFailure records that a statement failed and may have opened a transaction first, as a stored procedure can.
+func (b *Backend) noteFailure(p *ShardSession, pl *plan.Plan) {
+	if !b.Tx.needsBegin() && (!b.Tx.Autocommit || MayOpenTxn(pl)) {
+		p.maybeBegun = true
 	}
 }
 
-// Settle gives connections back that a statement in autocommit mode took for SET TRANSACTION's sake, and that have no
-// transaction open. What a procedure may have left open as it failed is ended at once.
-func (b *Backend) Settle() {
+// ReleaseIdleConns releases connections that an autocommit statement acquired because of SET TRANSACTION and that have no open transaction. It first rolls back any transaction that a failed procedure may have left open.
+func (b *Backend) ReleaseIdleConns() {
 	t := &b.Tx
-	if t.starts() || !t.Autocommit {
+	if t.needsBegin() || !t.Autocommit {
 		return
 	}
-	b.rollBack(func(p *Part) bool { return p.unsure && !p.begun })
-	if !slices.ContainsFunc(t.parts, (*Part).live) {
-		b.giveBack()
+	b.rollbackMatching(func(p *ShardSession) bool { return p.maybeBegun && !p.begun })
+	if !slices.ContainsFunc(t.shardSessions, (*ShardSession).mayBeInTxn) {
+		b.releaseConns()
 	}
 }
 
-// endPart gives up a part on which no transaction is open any more. With the last one the transaction ends.
-func (b *Backend) endPart(p *Part) {
-	p.ended()
-	if slices.ContainsFunc(b.Tx.parts, (*Part).live) {
+// endShardTxn records that p no longer has an open transaction. If no other shard has one, the session's transaction ends.
+func (b *Backend) endShardTxn(p *ShardSession) {
+	p.clearTxn()
+	if slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).mayBeInTxn) {
 		return
 	}
 	b.finishTxn()
 }
 
-// Errors of servers that tell of a transaction's end.
+// Server errors that indicate that the transaction was rolled back.
 const (
 	errnoDeadlock      = 1213
 	errnoCommitFailed  = 1180
 	errnoLockTableFull = 1206
-	errnoChanged       = 1020 // MariaDB's with innodb_snapshot_isolation, the default since 11.6.2
+	errnoRecordChanged = 1020 // MariaDB with innodb_snapshot_isolation (default since 11.6.2)
 )
 
-// endsTransaction tells the errors after which the server has rolled the whole transaction back.
+// endsTransaction reports whether errno means that the server rolled back the whole transaction.
 func (b *Backend) endsTransaction(errno uint16) bool {
-	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull || errno == errnoChanged && b.cfg.MariaDB
+	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull || errno == errnoRecordChanged && b.cfg.MariaDB
 }
 
-// Drop forgets a part whose connection is gone.
-func (b *Backend) Drop(p *Part) {
-	b.bereft = b.bereft || p.keeps()
-	if i := slices.Index(b.Tx.parts, p); i >= 0 {
-		b.Tx.parts = slices.Delete(b.Tx.parts, i, i+1)
+// Drop removes a shard session and discards its connection.
+func (b *Backend) Drop(p *ShardSession) {
+	b.stateLost = b.stateLost || p.reserved()
+	if i := slices.Index(b.Tx.shardSessions, p); i >= 0 {
+		b.Tx.shardSessions = slices.Delete(b.Tx.shardSessions, i, i+1)
 		p.Conn.Discard()
 	}
 }
 
-// finishTxn ends the transaction's bookkeeping and gives its connections back.
+// finishTxn clears the transaction state and releases its connections.
 func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit, t.begin, t.next, t.savepoints, t.redoBytes = false, "", nil, nil, 0
-	b.giveBack()
+	b.releaseConns()
 }
 
-// giveBack gives the connections back, but for those on which the session keeps something.
-func (b *Backend) giveBack() {
+// releaseConns releases all connections that are not reserved.
+func (b *Backend) releaseConns() {
 	t := &b.Tx
-	kept := t.parts[:0]
-	for _, p := range t.parts {
-		if p.keeps() {
-			p.ended()
+	kept := t.shardSessions[:0]
+	for _, p := range t.shardSessions {
+		if p.reserved() {
+			p.clearTxn()
 			kept = append(kept, p)
 		} else {
-			b.giveUp(p.Conn)
+			b.releaseUnlessPinned(p.Conn)
 		}
 	}
-	clear(t.parts[len(kept):])
-	t.parts, t.reserved = kept, len(kept) > 0
+	clear(t.shardSessions[len(kept):])
+	t.shardSessions, t.reserved = kept, len(kept) > 0
 }
 
-// Rollback rolls back on every shard and gives the connections back.
+// Rollback rolls back on every shard and releases the connections.
 func (b *Backend) Rollback() {
-	b.rollBack((*Part).live)
+	b.rollbackMatching((*ShardSession).mayBeInTxn)
 	b.finishTxn()
 }
 
-// rollBack rolls back on some parts. It drops those whose connection does not take it.
-func (b *Backend) rollBack(on func(*Part) bool) {
+// rollbackMatching rolls back the shard sessions selected by match. It drops those on which ROLLBACK fails.
+func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 	t := &b.Tx
-	if !slices.ContainsFunc(t.parts, on) {
+	if !slices.ContainsFunc(t.shardSessions, match) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), 10*time.Second)
 	defer cancel()
-	kept := t.parts[:0]
-	for _, p := range t.parts {
-		if on(p) {
+	kept := t.shardSessions[:0]
+	for _, p := range t.shardSessions {
+		if match(p) {
 			if _, err := p.Conn.Exec(ctx, "ROLLBACK"); err != nil {
-				b.bereft = b.bereft || p.keeps()
+				b.stateLost = b.stateLost || p.reserved()
 				p.Conn.Discard()
 				continue
 			}
-			p.ended()
+			p.clearTxn()
 		}
 		kept = append(kept, p)
 	}
-	clear(t.parts[len(kept):])
-	t.parts = kept
+	clear(t.shardSessions[len(kept):])
+	t.shardSessions = kept
 }
 
-// forsake gives up what the session keeps beyond its transactions. The connections are closed, which is what ends its locks and
-// temporary tables at once.
-func (b *Backend) forsake() {
-	for _, p := range b.Tx.parts {
+// closeReservedConns closes the remaining connections, which immediately releases their locks and drops their temporary tables.
+func (b *Backend) closeReservedConns() {
+	for _, p := range b.Tx.shardSessions {
 		p.Conn.Discard()
 	}
-	b.Tx.parts = nil
+	b.Tx.shardSessions = nil
 }
 
-// beginOf is the statement that begins a transaction on a server as the client wants it, without the comments in which the
-// client may have wrapped parts of it; "" for a plain one.
-func beginOf(st *parse.TxnStmt) string {
-	var traits []string
+// beginSQL returns the START TRANSACTION statement with the client's options, without any comments that enclosed them. It returns "" if there are no options.
+func beginSQL(st *parse.TxnStmt) string {
+	var options []string
 	if st.Snapshot {
-		traits = append(traits, "WITH CONSISTENT SNAPSHOT")
+		options = append(options, "WITH CONSISTENT SNAPSHOT")
 	}
 	if st.ReadOnly {
-		traits = append(traits, "READ ONLY")
+		options = append(options, "READ ONLY")
 	}
 	if st.ReadWrite {
-		traits = append(traits, "READ WRITE")
+		options = append(options, "READ WRITE")
 	}
-	if len(traits) == 0 {
+	if len(options) == 0 {
 		return ""
 	}
-	return beginText + " " + strings.Join(traits, ", ")
+	return beginText + " " + strings.Join(options, ", ")
 }
 
-// Start runs BEGIN. What SET TRANSACTION said before is for this transaction.
-func (b *Backend) Start(st *parse.TxnStmt) error {
+// StartTxn handles BEGIN. Pending SET TRANSACTION statements apply to the new transaction.
+func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	next := b.Tx.next
 	if err := b.Commit(); err != nil {
 		return err
 	}
 	b.Tx.explicit, b.Tx.next = true, next
-	b.Tx.begin = beginOf(st)
-	ks := b.Route.Now().Keyspaces[b.Route.Scope.Keyspace]
+	b.Tx.begin = beginSQL(st)
+	ks := b.Route.Snapshot().Keyspaces[b.Route.Scope.Keyspace]
 	if !st.Snapshot || ks == nil {
 		return nil
 	}
-	// The snapshot is that of this moment, so that every shard has to begin now.
+	// WITH CONSISTENT SNAPSHOT takes the snapshot immediately, so the transaction must begin on every shard now.
 	for _, sh := range ks.Shards {
 		if b.Route.Scope.Shard != "" && b.Route.Scope.Shard != sh.Name {
 			continue
 		}
-		p, err := b.Part(b.Waiting(), sh, false)
+		p, err := b.ShardSession(b.WaitContext(), sh, false)
 		if err == nil {
 			err = b.BeginOn(b.ctx, p)
 		}
@@ -557,14 +545,14 @@ func (b *Backend) Start(st *parse.TxnStmt) error {
 // Commit commits the open transaction, if there is one.
 func (b *Backend) Commit() error {
 	t := &b.Tx
-	var writers []*Part
-	for _, p := range t.parts {
-		if p.live() && p.wrote {
+	var writers []*ShardSession
+	for _, p := range t.shardSessions {
+		if p.mayBeInTxn() && p.wrote {
 			writers = append(writers, p)
 		}
 	}
 	if len(writers) > 0 {
-		if err := b.hasLocks(); err != nil {
+		if err := b.checkRowLocks(); err != nil {
 			return err
 		}
 	}
@@ -573,53 +561,53 @@ func (b *Backend) Commit() error {
 	}
 	b.commitReaders(false)
 	for i, p := range writers {
-		// A server that is about to be closed ends connections that are idle. One that has is sent no COMMIT, whose outcome nobody could tell.
+		// A server that is being fenced closes idle connections. Check for that first, because a COMMIT sent on a closed connection would have an unknown outcome.
 		if err := p.Conn.Wire().CheckIdle(); err != nil {
 			return b.commitUnsent(p, i, len(writers), err)
 		}
 		if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
 			return b.commitFailed(p, i, len(writers), err)
 		}
-		p.ended()
+		p.clearTxn()
 	}
 	b.commitReaders(true)
 	b.finishTxn()
 	return nil
 }
 
-// commitReaders ends the transaction where it has written nothing, which can't fail it: before the writes are committed, but for those parts with locks on which the writes may rest.
+// commitReaders commits on shards without writes. Errors there do not fail the transaction. It is called before the writes are committed, and again afterwards with locks set, for shards that hold row locks that the writes may depend on.
 func (b *Backend) commitReaders(locks bool) {
-	for _, p := range b.Tx.parts {
-		if p.live() && !p.wrote && (locks || !p.locks) {
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() && !p.wrote && (locks || !p.rowLocks) {
 			if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
 				p.Conn.Dirty = true
 			}
-			p.ended()
+			p.clearTxn()
 		}
 	}
 }
 
-// commitUnsent says what is known when part i of n has no connection any more on which to send its COMMIT.
-func (b *Backend) commitUnsent(p *Part, i, n int, err error) error {
+// commitUnsent rolls back and returns the client error when writer i of n lost its connection before COMMIT was sent.
+func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
 	b.Drop(p)
 	b.Rollback()
 	if i > 0 {
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
 	}
-	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" had closed the connection")
+	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" closed the connection")
 }
 
-// takesNoWrites is why a transaction is rolled back whose primary hands over, or whose tables are being moved.
-const takesNoWrites = "its server takes no writes any more"
+// reasonWritesRejected is the rollback reason during a planned reparent or a cutover of the transaction's tables.
+const reasonWritesRejected = "its server no longer accepts writes"
 
-// commitFailed says what is known after the COMMIT of part i of n failed.
-func (b *Backend) commitFailed(p *Part, i, n int, err error) error {
+// commitFailed rolls back and returns the client error after COMMIT failed on writer i of n.
+func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
 	var my *wire.MySQLError
 	refused := errors.As(err, &my)
-	closed := refused && route.RefusedWrite(my) // its transaction is still open there
-	undecided := route.Undecided(err)
-	if refused && !closed && !undecided {
-		p.ended()
+	writeRejected := refused && route.IsReadOnly(my) // the transaction is still open on the server
+	undecided := route.IsCommitInDoubt(err)
+	if refused && !writeRejected && !undecided {
+		p.clearTxn()
 	} else {
 		b.Drop(p)
 	}
@@ -627,17 +615,17 @@ func (b *Backend) commitFailed(p *Part, i, n int, err error) error {
 	switch {
 	case i > 0:
 		return errcode.Wrap(errcode.PartialWrite, err, i, n)
-	case undecided && !b.PartChangedNothing(p, err):
+	case undecided && !b.WriteNotAppliedOn(p, err):
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
-	case undecided || closed:
-		return errcode.Wrap(errcode.TxnRolledBack, err, takesNoWrites)
+	case undecided || writeRejected:
+		return errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
 	default:
 		return err
 	}
 }
 
-// commitAtomic commits on several shards, all or nothing.
-func (b *Backend) commitAtomic(writers []*Part) error {
+// commitAtomic commits atomically on several shards.
+func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
 		n := b.Tx.redoBytes
 		b.Rollback()
@@ -654,8 +642,8 @@ func (b *Backend) commitAtomic(writers []*Part) error {
 			Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
 			Conn: p.Conn, Database: p.shard.Keyspace.DBName, Redo: p.redo,
 		}
-		if p.under != nil {
-			list[i].Settings = p.under.SQL
+		if p.redoSettings != nil {
+			list[i].Settings = p.redoSettings.SQL
 		}
 	}
 	coordinator := writers[0].shard
@@ -668,7 +656,7 @@ func (b *Backend) commitAtomic(writers []*Part) error {
 	}
 	broken, err := b.cfg.Committer.Commit(b.ctx, list)
 	for _, c := range broken {
-		for _, p := range slices.Clone(b.Tx.parts) {
+		for _, p := range slices.Clone(b.Tx.shardSessions) {
 			if p.Conn == c {
 				b.Drop(p)
 			}
@@ -676,20 +664,20 @@ func (b *Backend) commitAtomic(writers []*Part) error {
 	}
 	if err == nil {
 		for _, p := range writers {
-			p.ended()
+			p.clearTxn()
 		}
 		b.commitReaders(true)
 		b.finishTxn()
 		return nil
 	}
-	client := b.Tx.implicit == 0 // what the gateway opened around one statement is tried again by whoever runs that
+	clientTxn := b.Tx.implicit == 0 // the caller retries single-statement transactions
 	b.Rollback()
-	if errors.Is(err, txn.ErrUnknown) && !b.PartChangedNothing(writers[0], err) {
+	if errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err) {
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
 	}
 	my, ok := errors.AsType[*wire.MySQLError](err)
-	if client && ok && route.RefusedWrite(my) {
-		b.Route.Await(b.Waiting()) // the client tries again at once, and would be refused again
+	if clientTxn && ok && route.IsReadOnly(my) {
+		b.Route.WaitBeforeRetry(b.WaitContext()) // otherwise the client's immediate retry would also be rejected
 	}
 	if _, coded := errcode.Of(err); coded {
 		return err
@@ -697,30 +685,30 @@ func (b *Backend) commitAtomic(writers []*Part) error {
 	switch {
 	case !ok:
 		return errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to a server before the commit was decided")
-	case route.RefusedWrite(my) || route.Unreachable(my):
-		return errcode.Wrap(errcode.TxnRolledBack, err, "one of its servers takes no writes any more")
+	case route.IsReadOnly(my) || route.IsUnreachable(my):
+		return errcode.Wrap(errcode.TxnRolledBack, err, "one of its servers no longer accepts writes")
 	}
 	return err
 }
 
-// maxSavepoints bounds the savepoints of one transaction: each shard that joins it later gets all of them.
+// maxSavepoints limits the savepoints per transaction, because all of them are sent to each shard that joins later.
 const maxSavepoints = 1000
 
 // Savepoint runs SAVEPOINT on every shard of the transaction.
 func (b *Backend) Savepoint(name string) error {
 	if !b.Tx.Open() && b.Tx.Autocommit {
-		return nil // as on a server: a savepoint outside a transaction is accepted and does nothing
+		return nil // as in MySQL, a savepoint outside a transaction is a no-op
 	}
 	if len(b.Tx.savepoints) >= maxSavepoints {
 		return errcode.New(errcode.StatementLimit, "savepoints", maxSavepoints)
 	}
 	q := rewrite.Ident(name)
-	for _, p := range b.Tx.parts {
-		if p.live() {
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() {
 			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
 				return err
 			}
-			p.remember(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
+			p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
 		}
 	}
 	b.Tx.savepoints = append(slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) }), q)
@@ -745,21 +733,21 @@ func (b *Backend) ReleaseSavepoint(name string) error {
 	return err
 }
 
-// onSavepoint runs a statement about a savepoint on every shard of the transaction, and returns the savepoint's place.
+// onSavepoint runs a savepoint statement on every shard of the transaction and returns the savepoint's index.
 func (b *Backend) onSavepoint(verb, name string) (int, error) {
 	q := rewrite.Ident(name)
 	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
 	if i < 0 {
 		return 0, errcode.New(errcode.NoSuchSavepoint, name)
 	}
-	for _, p := range b.Tx.parts {
-		if !p.live() {
+	for _, p := range b.Tx.shardSessions {
+		if !p.mayBeInTxn() {
 			continue
 		}
 		if _, err := p.Conn.Exec(b.ctx, verb+q); err != nil {
 			return 0, err
 		}
-		p.remember(redo.Statement{SQL: []byte(verb + q)})
+		p.appendRedo(redo.Statement{SQL: []byte(verb + q)})
 	}
 	return i, nil
 }

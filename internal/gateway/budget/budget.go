@@ -1,9 +1,6 @@
-// Package budget divides a gateway's memory among the few things that can be large: packets, statements that need
-// parsing, rows that are sorted or grouped, data of prepared statements. Whoever needs much asks first, waits for a bounded
-// time if there is no room, and is told so if none comes.
+// Package budget limits the gateway memory used by large objects: packets, statements that need parsing, rows being sorted or grouped, and prepared statement data. Callers reserve memory before they allocate it. If none is free, a reservation waits and fails after a timeout.
 //
-// It does not measure memory and does not know what it is used for. Small things do not ask: they are bounded by the
-// number of connections.
+// The package only does accounting and does not measure memory. Small allocations are not counted, because the connection limit bounds them.
 package budget
 
 import (
@@ -15,25 +12,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
-// Budget is a number of bytes that accounts share. Safe for concurrent use.
+// Budget is a number of bytes shared by accounts. It is safe for concurrent use.
 //
-// Accounts that hold nothing yet get no more than three quarters of it together. The last quarter is for those that hold
-// some and need more, so that they come to an end instead of waiting for one another.
+// An account's first reservation must fit within three quarters of the budget. The last quarter is for accounts that already hold memory, so that they can finish instead of waiting for each other.
 type Budget struct {
-	limit, entry int64
-	wait         time.Duration
+	limit, admissionLimit int64
+	timeout               time.Duration
 
 	mu      sync.Mutex
 	used    int64
-	waiters []*waiter // holders first, and in the order of their coming
+	waiters []*waiter // accounts that hold memory first, then FIFO
 	stats   Stats
 }
 
-// Stats is a reading of a Budget.
+// Stats is a snapshot of a Budget's counters.
 type Stats struct {
 	Limit, Used int64 // bytes
 	Waiting     int
-	Waits       uint64 // claims that did not get their bytes at once
+	Waits       uint64 // reservations that had to wait
 	Refused     uint64
 }
 
@@ -43,12 +39,12 @@ type waiter struct {
 	ready chan struct{} // closed when the bytes are granted
 }
 
-// New makes a budget of limit bytes. A claim waits for at most wait.
-func New(limit int64, wait time.Duration) *Budget {
-	return &Budget{limit: limit, entry: limit / 4 * 3, wait: wait}
+// New creates a budget of limit bytes. A reservation waits for at most timeout.
+func New(limit int64, timeout time.Duration) *Budget {
+	return &Budget{limit: limit, admissionLimit: limit / 4 * 3, timeout: timeout}
 }
 
-// Stats returns a reading.
+// Stats returns the current counters.
 func (b *Budget) Stats() Stats {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -57,34 +53,33 @@ func (b *Budget) Stats() Stats {
 	return s
 }
 
-// Account is what one session holds. Safe for concurrent use. The zero Account has no budget and gets everything.
+// Account tracks the reservations of one session. It is safe for concurrent use. The zero Account is unlimited.
 type Account struct {
-	b    *Budget
-	held int64 // guarded by the budget's lock
+	b        *Budget
+	reserved int64 // guarded by the budget's lock
 }
 
-// Account opens one that holds nothing. That of a nil Budget gets everything.
+// Account returns a new, empty account. If b is nil, the account is unlimited.
 func (b *Budget) Account() Account { return Account{b: b} }
 
-// Held returns the bytes that the account holds.
-func (a *Account) Held() int64 {
+// Reserved returns the bytes that the account holds.
+func (a *Account) Reserved() int64 {
 	if a.b == nil {
 		return 0
 	}
 	a.b.mu.Lock()
 	defer a.b.mu.Unlock()
-	return a.held
+	return a.reserved
 }
 
-// Claim takes n bytes, and waits for them if need be. It is for the needs that are known at once: claims step by step
-// would make accounts wait for one another. The error is errcode.MemoryLimit.
-func (a *Account) Claim(n int) error {
+// Reserve reserves n bytes, waiting if necessary. Use it when the total size is known in advance, because incremental blocking reservations could deadlock. It fails with errcode.MemoryLimit.
+func (a *Account) Reserve(n int) error {
 	if a.b == nil || n <= 0 {
 		return nil
 	}
 	b, w := a.b, &waiter{a: a, n: int64(n), ready: make(chan struct{})}
 	b.mu.Lock()
-	if a.held+w.n > b.limit {
+	if a.reserved+w.n > b.limit {
 		defer b.mu.Unlock()
 		return b.refuse()
 	}
@@ -95,7 +90,7 @@ func (a *Account) Claim(n int) error {
 	}
 	b.stats.Waits++
 	b.mu.Unlock()
-	timer := time.NewTimer(b.wait)
+	timer := time.NewTimer(b.timeout)
 	defer timer.Stop()
 	select {
 	case <-w.ready:
@@ -106,15 +101,15 @@ func (a *Account) Claim(n int) error {
 	defer b.mu.Unlock()
 	at := slices.Index(b.waiters, w)
 	if at < 0 {
-		return nil // granted meanwhile
+		return nil // granted just before the timeout
 	}
 	b.waiters = slices.Delete(b.waiters, at, at+1)
-	b.grant() // those behind it may fit
+	b.grant() // later waiters may fit now
 	return b.refuse()
 }
 
-// Grow takes n bytes if they are free, without waiting: for needs that grow step by step.
-func (a *Account) Grow(n int) error {
+// TryReserve reserves n bytes if they are free, without waiting. Use it for incremental allocations.
+func (a *Account) TryReserve(n int) error {
 	if a.b == nil || n <= 0 {
 		return nil
 	}
@@ -125,11 +120,11 @@ func (a *Account) Grow(n int) error {
 		return b.refuse()
 	}
 	b.used += int64(n)
-	a.held += int64(n)
+	a.reserved += int64(n)
 	return nil
 }
 
-// Release gives n bytes back, which the account must hold.
+// Release releases n bytes, which the account must have reserved.
 func (a *Account) Release(n int) {
 	if a.b == nil || n <= 0 {
 		return
@@ -137,33 +132,33 @@ func (a *Account) Release(n int) {
 	b := a.b
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if int64(n) > a.held {
-		panic(fmt.Sprintf("budget: %d bytes given back of %d held", n, a.held))
+	if int64(n) > a.reserved {
+		panic(fmt.Sprintf("budget: released %d bytes but only %d are reserved", n, a.reserved))
 	}
-	a.held -= int64(n)
+	a.reserved -= int64(n)
 	b.used -= int64(n)
 	b.grant()
 }
 
-// Close gives back everything.
+// Close releases all of the account's reservations.
 func (a *Account) Close() {
 	if a.b == nil {
 		return
 	}
-	a.Release(int(a.Held()))
+	a.Release(int(a.Reserved()))
 }
 
-// refuse counts and words a refusal. The caller holds the lock.
+// refuse counts a rejected reservation and returns its error. The caller must hold b.mu.
 func (b *Budget) refuse() error {
 	b.stats.Refused++
 	return errcode.New(errcode.MemoryLimit, b.limit)
 }
 
-// enqueue puts a waiter behind those of its kind: holders stand before the others. The caller holds the lock.
+// enqueue queues w in FIFO order, with accounts that already hold memory ahead of the others. The caller must hold b.mu.
 func (b *Budget) enqueue(w *waiter) {
 	at := len(b.waiters)
-	if w.a.held > 0 {
-		at = slices.IndexFunc(b.waiters, func(x *waiter) bool { return x.a.held == 0 })
+	if w.a.reserved > 0 {
+		at = slices.IndexFunc(b.waiters, func(x *waiter) bool { return x.a.reserved == 0 })
 		if at < 0 {
 			at = len(b.waiters)
 		}
@@ -171,20 +166,19 @@ func (b *Budget) enqueue(w *waiter) {
 	b.waiters = slices.Insert(b.waiters, at, w)
 }
 
-// grant serves waiters as long as the next of them fits. A holder that does not fit keeps nobody behind it waiting for
-// longer than a claim may wait, and is not overtaken, so that large claims get their turn. The caller holds the lock.
+// grant grants reservations in queue order until one does not fit. That one is not overtaken, so large reservations do not starve. It blocks later waiters for at most the timeout. The caller must hold b.mu.
 func (b *Budget) grant() {
 	for len(b.waiters) > 0 {
 		w := b.waiters[0]
-		top := b.limit
-		if w.a.held == 0 && b.used > 0 { // the first of all gets what it needs, up to the whole
-			top = b.entry
+		limit := b.limit
+		if w.a.reserved == 0 && b.used > 0 { // if the budget is unused, one account may take all of it
+			limit = b.admissionLimit
 		}
-		if b.used+w.n > top {
+		if b.used+w.n > limit {
 			return
 		}
 		b.used += w.n
-		w.a.held += w.n
+		w.a.reserved += w.n
 		b.waiters = slices.Delete(b.waiters, 0, 1)
 		close(w.ready)
 	}

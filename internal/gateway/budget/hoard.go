@@ -1,40 +1,40 @@
 package budget
 
-// Hoard counts bytes that a session keeps from command to command, such as the texts of its prepared statements, and what its
-// account holds for them. Not safe for concurrent use.
-type Hoard struct {
-	account *Account
-	free    int
-	bytes   int
-	held    int
+// Retained tracks memory that a session keeps between commands, such as the text of prepared statements, and reserves it from an Account. It is not safe for concurrent use.
+type Retained struct {
+	account   *Account
+	allowance int
+	bytes     int
+	reserved  int
 }
 
-// NewHoard makes an empty hoard whose first free bytes cost nothing.
-func NewHoard(a *Account, free int) Hoard { return Hoard{account: a, free: free} }
+// NewRetained creates an empty tracker. The first allowance bytes need no reservation.
+func NewRetained(a *Account, allowance int) Retained {
+	return Retained{account: a, allowance: allowance}
+}
 
-// Held returns the bytes that the account holds for the hoard.
-func (h *Hoard) Held() int { return h.held }
+// Reserved returns the number of bytes reserved from the account.
+func (h *Retained) Reserved() int { return h.reserved }
 
-// Add counts n more bytes. Those beyond the free ones are taken a MiB at a time, without waiting. The error is
-// errcode.MemoryLimit; then nothing was counted.
-func (h *Hoard) Add(n int) error {
+// Add counts n more bytes. Bytes beyond the allowance are reserved at least 1 MiB at a time, without waiting. On failure it returns errcode.MemoryLimit and counts nothing.
+func (h *Retained) Add(n int) error {
 	const step = 1 << 20
-	if lack := h.bytes + n - h.free - h.held; lack > 0 {
-		lack = max(lack, step)
-		if err := h.account.Grow(lack); err != nil {
+	if needed := h.bytes + n - h.allowance - h.reserved; needed > 0 {
+		needed = max(needed, step)
+		if err := h.account.TryReserve(needed); err != nil {
 			return err
 		}
-		h.held += lack
+		h.reserved += needed
 	}
 	h.bytes += n
 	return nil
 }
 
-// Drop takes away n bytes that were counted, and gives back what is held and not needed for the others.
-func (h *Hoard) Drop(n int) {
+// Remove subtracts n bytes and releases any reserved memory that is no longer needed.
+func (h *Retained) Remove(n int) {
 	h.bytes -= n
-	if surplus := min(h.held, h.held+h.free-h.bytes); surplus > 0 {
+	if surplus := min(h.reserved, h.reserved+h.allowance-h.bytes); surplus > 0 {
 		h.account.Release(surplus)
-		h.held -= surplus
+		h.reserved -= surplus
 	}
 }

@@ -1,7 +1,4 @@
-// Package clients knows the client connections of one gateway: who they are, what they do and since when. It finds one of
-// them for KILL, lists them for SHOW PROCESSLIST, and ends those that are silent or run a statement for too long.
-//
-// It reads no commands and kills no statement itself: both are the session's, behind the interface Session.
+// Package clients is the registry of a gateway's client connections and their current activity. It looks up clients for KILL, lists them for SHOW PROCESSLIST, and enforces the idle and query timeouts. The actual killing is done through the Session interface.
 package clients
 
 import (
@@ -14,48 +11,48 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Session is what can be done to a connection from outside. Its methods are called by any goroutine and don't block.
+// Session lets other goroutines interrupt a client session. Its methods are safe for concurrent use and do not block.
 type Session interface {
-	// Kill ends the running statement, and the connection unless queryOnly.
+	// Kill aborts the running statement. It also closes the connection unless queryOnly is set.
 	Kill(queryOnly bool)
-	// TimeOut ends the running statement because it has run for longer than limit.
+	// TimeOut aborts the running statement because it has run for longer than limit.
 	TimeOut(limit time.Duration)
 }
 
-// maxText is how much is kept of a running statement's text, in bytes: 5,000 idle clients hold 5 MB of it at most.
+// maxText is the number of bytes kept of a running statement's text. 5,000 idle clients use at most 5 MB for it.
 const maxText = 1024
 
-// tick is how exact times are: a clock read once for all clients costs their statements nothing.
+// tick is the resolution of the registry's clock. A shared coarse clock avoids reading the system time for each statement.
 const tick = 100 * time.Millisecond
 
-// Client is one connection as others see it. What its session says of it is safe against what others read.
+// Client is the registry entry for one connection. Its session can update it while other goroutines read it.
 type Client struct {
 	id      uint32
 	reg     *Registry
 	session Session
 
-	since     atomic.Int64 // of the registry's clock: when the running statement, or the silence, began
-	idleLimit atomic.Int64 // nanoseconds; 0: none
-	limited   atomic.Bool  // the running statement is bounded by the query timeout
+	since          atomic.Int64 // registry clock at the start of the statement or idle period
+	idleTimeout    atomic.Int64 // nanoseconds; 0: none
+	timeoutEnabled atomic.Bool  // the query timeout applies to the running statement
 
-	mu      sync.Mutex // guards what follows
-	who     who
-	command string // "" when nothing runs
-	text    []byte // of the running statement
+	mu       sync.Mutex // guards the fields below
+	identity identity
+	command  string // "" when idle
+	text     []byte // of the running statement
 }
 
-type who struct{ user, host, keyspace string }
+type identity struct{ user, host, keyspace string }
 
-// Info is a reading of a client.
+// Info is a snapshot of a client's state.
 type Info struct {
 	ID                   uint32
 	User, Host, Keyspace string        // Keyspace is "" when none is selected
 	Command              string        // Sleep, Query, Execute, ...
-	Text                 string        // of the running statement, at most 1,024 bytes of it; "" when none runs
-	Time                 time.Duration // since the statement, or the silence, began; exact to a tenth of a second
+	Text                 string        // first 1,024 bytes of the running statement; "" when idle
+	Time                 time.Duration // duration of the statement or idle period, to 100 ms
 }
 
-// CommandName is what SHOW PROCESSLIST calls a command of the protocol.
+// CommandName returns the name that SHOW PROCESSLIST uses for a protocol command.
 func CommandName(command byte) string {
 	switch command {
 	case wire.ComStmtExecute:
@@ -74,28 +71,28 @@ func CommandName(command byte) string {
 	return "Query"
 }
 
-// ID is the client's connection id.
+// ID returns the client's connection ID.
 func (c *Client) ID() uint32 { return c.id }
 
-// Session is the client's session.
+// Session returns the client's session.
 func (c *Client) Session() Session { return c.session }
 
-// Describe says who the client is and which keyspace it is in.
-func (c *Client) Describe(user, host, keyspace string) {
+// SetIdentity records the client's user, host and current keyspace.
+func (c *Client) SetIdentity(user, host, keyspace string) {
 	c.mu.Lock()
-	c.who = who{user, host, keyspace}
+	c.identity = identity{user, host, keyspace}
 	c.mu.Unlock()
 }
 
-// SetIdleLimit changes how long the client may be silent; 0 is for ever.
-func (c *Client) SetIdleLimit(d time.Duration) { c.idleLimit.Store(int64(d)) }
+// SetIdleTimeout sets the client's idle timeout; 0 disables it.
+func (c *Client) SetIdleTimeout(d time.Duration) { c.idleTimeout.Store(int64(d)) }
 
-// IdleLimit is how long the client may be silent; 0 is for ever.
-func (c *Client) IdleLimit() time.Duration { return time.Duration(c.idleLimit.Load()) }
+// IdleTimeout returns the client's idle timeout; 0 means none.
+func (c *Client) IdleTimeout() time.Duration { return time.Duration(c.idleTimeout.Load()) }
 
-// Begin says that a command begins. text is copied. It does not allocate in the long run.
+// Begin records the start of a command. It copies text into a reused buffer, so it does not allocate in the steady state.
 func (c *Client) Begin(command string, text []byte) {
-	c.limited.Store(false)
+	c.timeoutEnabled.Store(false)
 	c.since.Store(c.reg.clock.Load())
 	c.mu.Lock()
 	c.command = command
@@ -103,31 +100,31 @@ func (c *Client) Begin(command string, text []byte) {
 	c.mu.Unlock()
 }
 
-// Limit says that the query timeout holds for the command that runs.
-func (c *Client) Limit() { c.limited.Store(true) }
+// EnableQueryTimeout applies the query timeout to the running command.
+func (c *Client) EnableQueryTimeout() { c.timeoutEnabled.Store(true) }
 
-// End says that the command has been answered.
+// End records that the command has completed.
 func (c *Client) End() {
-	c.limited.Store(false)
+	c.timeoutEnabled.Store(false)
 	c.since.Store(c.reg.clock.Load())
 	c.mu.Lock()
 	c.command = ""
 	c.mu.Unlock()
 }
 
-// User is the client's account.
+// User returns the client's user name.
 func (c *Client) User() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.who.user
+	return c.identity.user
 }
 
-// Info returns a reading.
+// Info returns a snapshot of the client's state.
 func (c *Client) Info() Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	i := Info{
-		ID: c.id, User: c.who.user, Host: c.who.host, Keyspace: c.who.keyspace, Command: "Sleep",
+		ID: c.id, User: c.identity.user, Host: c.identity.host, Keyspace: c.identity.keyspace, Command: "Sleep",
 		Time: time.Duration(c.reg.clock.Load() - c.since.Load()),
 	}
 	if c.command != "" {
@@ -142,19 +139,19 @@ func (c *Client) busy() bool {
 	return c.command != ""
 }
 
-// Registry knows the clients of one gateway. Safe for concurrent use.
+// Registry tracks the clients of one gateway. It is safe for concurrent use.
 type Registry struct {
 	started time.Time
-	clock   atomic.Int64 // nanoseconds since started, by the last tick
+	clock   atomic.Int64 // nanoseconds since started, as of the last tick
 	lastID  atomic.Uint32
 	mu      sync.Mutex
 	m       map[uint32]*Client
 }
 
-// New makes an empty registry. Its clock stands still until Run is called.
+// New creates an empty registry. Its clock does not advance until Run is called.
 func New() *Registry { return &Registry{started: time.Now(), m: map[uint32]*Client{}} }
 
-// NextID returns a connection id that no client has. Ids are not 0.
+// NextID returns an unused, nonzero connection ID.
 func (r *Registry) NextID() uint32 {
 	for {
 		if id := r.lastID.Add(1); id != 0 && r.Find(uint64(id)) == nil {
@@ -163,7 +160,7 @@ func (r *Registry) NextID() uint32 {
 	}
 }
 
-// Add makes a client known until Remove is called.
+// Add registers a client.
 func (r *Registry) Add(id uint32, s Session) *Client {
 	c := &Client{id: id, reg: r, session: s}
 	c.since.Store(r.clock.Load())
@@ -173,14 +170,14 @@ func (r *Registry) Add(id uint32, s Session) *Client {
 	return c
 }
 
-// Remove forgets a client.
+// Remove unregisters a client.
 func (r *Registry) Remove(c *Client) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.m, c.id)
 }
 
-// Find returns the client of an id, or nil.
+// Find returns the client with the given connection ID, or nil.
 func (r *Registry) Find(id uint64) *Client {
 	if id != uint64(uint32(id)) {
 		return nil
@@ -190,17 +187,17 @@ func (r *Registry) Find(id uint64) *Client {
 	return r.m[uint32(id)]
 }
 
-// Count returns how many clients there are.
+// Count returns the number of clients.
 func (r *Registry) Count() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.m)
 }
 
-// Uptime is the age of the registry.
+// Uptime returns the time since the registry was created.
 func (r *Registry) Uptime() time.Duration { return time.Since(r.started) }
 
-// List returns the clients in the order of their ids.
+// List returns the clients sorted by connection ID.
 func (r *Registry) List() []*Client {
 	r.mu.Lock()
 	l := make([]*Client, 0, len(r.m))
@@ -212,8 +209,7 @@ func (r *Registry) List() []*Client {
 	return l
 }
 
-// Run keeps the clock and ends clients that are silent for longer than their idle limit, and statements that Limit was
-// called for and that run for longer than queryTimeout (0: none), until ctx ends.
+// Run advances the clock and enforces timeouts until ctx is done. It disconnects clients that exceed their idle timeout. It aborts statements that exceed queryTimeout (0 disables it) if EnableQueryTimeout was called for them.
 func (r *Registry) Run(ctx context.Context, queryTimeout time.Duration) {
 	t := time.NewTicker(tick)
 	defer t.Stop()
@@ -228,17 +224,17 @@ func (r *Registry) Run(ctx context.Context, queryTimeout time.Duration) {
 	}
 }
 
-// sweep looks at every client once. With 10,000 of them it takes about a millisecond.
+// sweep checks the timeouts of every client. It takes about a millisecond for 10,000 clients.
 func (r *Registry) sweep(queryTimeout time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.clock.Load()
 	for _, c := range r.m {
 		age := time.Duration(now - c.since.Load())
-		idle := c.IdleLimit()
+		idle := c.IdleTimeout()
 		switch {
-		case queryTimeout > 0 && age > queryTimeout && c.limited.Load():
-			c.limited.Store(false) // once is enough
+		case queryTimeout > 0 && age > queryTimeout && c.timeoutEnabled.Load():
+			c.timeoutEnabled.Store(false) // fire only once
 			c.session.TimeOut(queryTimeout)
 		case idle > 0 && age > idle && !c.busy():
 			c.session.Kill(false)

@@ -10,63 +10,63 @@ import (
 	"time"
 )
 
-// victim notes what is done to it.
-type victim struct {
-	mu   sync.Mutex
-	what []string
+// fakeSession records the calls it receives.
+type fakeSession struct {
+	mu    sync.Mutex
+	calls []string
 }
 
-func (v *victim) note(s string) {
+func (v *fakeSession) record(s string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.what = append(v.what, s)
+	v.calls = append(v.calls, s)
 }
 
-func (v *victim) Kill(queryOnly bool)         { v.note(fmt.Sprintf("kill %v", queryOnly)) }
-func (v *victim) TimeOut(limit time.Duration) { v.note("timeout " + limit.String()) }
+func (v *fakeSession) Kill(queryOnly bool)         { v.record(fmt.Sprintf("kill %v", queryOnly)) }
+func (v *fakeSession) TimeOut(limit time.Duration) { v.record("timeout " + limit.String()) }
 
-func (v *victim) done() string {
+func (v *fakeSession) recorded() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return strings.Join(v.what, ", ")
+	return strings.Join(v.calls, ", ")
 }
 
-func TestSilentAndSlow(t *testing.T) {
+func TestIdleAndQueryTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := New()
-		var silent, patient, slow, write victim
+		var idle, noTimeout, slow, write fakeSession
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go r.Run(ctx, 3*time.Second)
-		s := r.Add(r.NextID(), &silent)
-		s.SetIdleLimit(10 * time.Second)
-		r.Add(r.NextID(), &patient)
+		s := r.Add(r.NextID(), &idle)
+		s.SetIdleTimeout(10 * time.Second)
+		r.Add(r.NextID(), &noTimeout)
 		q := r.Add(r.NextID(), &slow)
-		q.SetIdleLimit(time.Second)
+		q.SetIdleTimeout(time.Second)
 		q.Begin("Query", []byte("SELECT SLEEP(100)"))
-		q.Limit()
+		q.EnableQueryTimeout()
 		w := r.Add(r.NextID(), &write)
 		w.Begin("Query", []byte("UPDATE t SET a = 1"))
-		w.SetIdleLimit(time.Second)
+		w.SetIdleTimeout(time.Second)
 		<-time.After(2 * time.Second)
-		if got := silent.done() + slow.done() + write.done(); got != "" {
+		if got := idle.recorded() + slow.recorded() + write.recorded(); got != "" {
 			t.Errorf("after 2 s: %s", got)
 		}
-		s.Begin("Ping", nil) // speaks
+		s.Begin("Ping", nil) // resets the idle time
 		s.End()
 		<-time.After(9 * time.Second)
-		if silent.done() != "" {
-			t.Errorf("9 s after its last word: %s", silent.done())
+		if idle.recorded() != "" {
+			t.Errorf("9 s after the last command: %s", idle.recorded())
 		}
-		if got := slow.done(); got != "timeout 3s" {
+		if got := slow.recorded(); got != "timeout 3s" {
 			t.Errorf("the slow statement: %s", got)
 		}
 		<-time.After(2 * time.Second)
-		if got := silent.done(); !strings.HasPrefix(got, "kill false") {
-			t.Errorf("the silent client: %q", got)
+		if got := idle.recorded(); !strings.HasPrefix(got, "kill false") {
+			t.Errorf("idle client: %q", got)
 		}
-		if patient.done() != "" || write.done() != "" {
-			t.Errorf("others: %q, %q", patient.done(), write.done())
+		if noTimeout.recorded() != "" || write.recorded() != "" {
+			t.Errorf("others: %q, %q", noTimeout.recorded(), write.recorded())
 		}
 		cancel()
 		synctest.Wait()
@@ -79,8 +79,8 @@ func TestInfo(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go r.Run(ctx, 0)
-		c := r.Add(r.NextID(), &victim{})
-		c.Describe("ann", "10.0.0.1", "shop")
+		c := r.Add(r.NextID(), &fakeSession{})
+		c.SetIdentity("ann", "10.0.0.1", "shop")
 		<-time.After(5*time.Second + tick/2)
 		want := Info{ID: 1, User: "ann", Host: "10.0.0.1", Keyspace: "shop", Command: "Sleep", Time: 5 * time.Second}
 		if got := c.Info(); got != want {
@@ -98,7 +98,7 @@ func TestInfo(t *testing.T) {
 			t.Errorf("%+v", got)
 		}
 		if r.Find(1) != c || r.Find(1<<32+1) != nil || r.Count() != 1 || r.List()[0] != c {
-			t.Error("the client is not found by its id alone")
+			t.Error("lookup by connection ID returned the wrong result")
 		}
 		r.Remove(c)
 		if r.Find(1) != nil || r.Count() != 0 {
@@ -109,24 +109,24 @@ func TestInfo(t *testing.T) {
 	})
 }
 
-// TestTurn: whoever is told to leave while it waits has its read broken off and runs nothing more; while it answers it finds out afterwards.
-func TestTurn(t *testing.T) {
+// TestDrainState checks that an idle session runs no further command after Drain, and that a busy session notices Drain when it becomes idle.
+func TestDrainState(t *testing.T) {
 	for name, tt := range map[string]struct {
-		steps string // (A)wait, (T)ake, (L)eave
-		want  string // what each returned
+		steps string // A: MarkIdle, T: MarkBusy, L: Drain
+		want  string // the result of each step
 	}{
-		"nobody leaves":            {"ATAT", "1111"},
-		"while it waits":           {"ALTA", "1100"},
-		"while it answers":         {"ATLA", "1100"},
+		"no drain":                 {"ATAT", "1111"},
+		"while idle":               {"ALTA", "1100"},
+		"while busy":               {"ATLA", "1100"},
 		"before the first command": {"LA", "00"},
 		"twice":                    {"ALLT", "1100"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var turn Turn
-			does := map[rune]func() bool{'A': turn.Await, 'T': turn.Take, 'L': turn.Leave}
+			var state DrainState
+			ops := map[rune]func() bool{'A': state.MarkIdle, 'T': state.MarkBusy, 'L': state.Drain}
 			got := ""
 			for _, step := range tt.steps {
-				got += map[bool]string{true: "1", false: "0"}[does[step]()]
+				got += map[bool]string{true: "1", false: "0"}[ops[step]()]
 			}
 			if got != tt.want {
 				t.Errorf("%s: %s, want %s", tt.steps, got, tt.want)

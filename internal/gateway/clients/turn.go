@@ -2,21 +2,20 @@ package clients
 
 import "sync/atomic"
 
-// Turn says whose turn it is on a connection: the client's, to send a command, or the session's, to answer it; and whether the session is to
-// end as soon as it owes the client nothing. Its zero value is the session's turn. Safe for concurrent use.
-type Turn struct{ state atomic.Int32 }
+// DrainState coordinates the graceful shutdown of a session. It tracks whether the session is busy or waiting for a command, and whether it must exit once it has no unfinished work. The zero value is busy. It is safe for concurrent use.
+type DrainState struct{ state atomic.Int32 }
 
 const (
-	answering int32 = iota
-	awaiting
-	leaving
+	stateBusy int32 = iota
+	stateIdle
+	stateDraining
 )
 
-// Await is called by a session that owes its client nothing, before it waits for a command. It returns false if the session is to end.
-func (t *Turn) Await() bool { return t.state.CompareAndSwap(answering, awaiting) }
+// MarkIdle is called by a session with no unfinished work before it waits for a command. It returns false if the session must exit.
+func (t *DrainState) MarkIdle() bool { return t.state.CompareAndSwap(stateBusy, stateIdle) }
 
-// Take ends Await. It returns false if the session is to end: what was read must not be run.
-func (t *Turn) Take() bool { return t.state.CompareAndSwap(awaiting, answering) }
+// MarkBusy is called after the wait for a command. It returns false if the session must exit without running the command.
+func (t *DrainState) MarkBusy() bool { return t.state.CompareAndSwap(stateIdle, stateBusy) }
 
-// Leave tells the session to end. It returns whether the session waits for a command: the caller must see to it that it does not wait long.
-func (t *Turn) Leave() (awaited bool) { return t.state.Swap(leaving) == awaiting }
+// Drain asks the session to exit and reports whether it was idle. If so, the caller must interrupt the session's read.
+func (t *DrainState) Drain() (wasIdle bool) { return t.state.Swap(stateDraining) == stateIdle }

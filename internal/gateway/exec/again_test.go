@@ -11,28 +11,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// retrying is a session that tries a statement again, with a lookup table that it writes outside of transactions.
-type retrying struct {
+// retrySession is a session that supports statement retries and records writes to an autocommit lookup table.
+type retrySession struct {
 	*fake
-	deeds  map[string]any
-	lookup []string // what was written to the lookup table
+	memo   map[string]any
+	lookup []string // statements sent to the lookup table
 }
 
-func (r *retrying) Remember(what string, got any) { r.deeds[what] = got }
-func (r *retrying) Recall(what string) (any, bool) {
-	got, ok := r.deeds[what]
-	delete(r.deeds, what)
+func (r *retrySession) Memoize(key string, got any) { r.memo[key] = got }
+func (r *retrySession) Memoized(key string) (any, bool) {
+	got, ok := r.memo[key]
+	delete(r.memo, key)
 	return got, ok
 }
 
-func (r *retrying) Autonomous(_ context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
+func (r *retrySession) Autonomous(_ context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	r.lookup = append(r.lookup, sh.Shard+": "+string(q.SQL))
 	r.open++
 	return &fakeRows{f: r.fake, write: true}, nil
 }
 
-// TestLookupRowsOfTriedInsert: the rows that a try has left in a lookup table are not written again when the table's shards were split meanwhile, which divides them otherwise.
-func TestLookupRowsOfTriedInsert(t *testing.T) {
+// TestRetriedInsertSkipsWrittenLookupRows checks that a retry does not insert the lookup rows of an earlier attempt again, even if the lookup table was resharded in between.
+func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 	cluster, errs := vschema.NewCluster(map[string]vschema.Input{
 		"main": {Shards: []string{"-"}, JSON: `{"sharded": true, "vindexes": {"x": {"type": "xxhash"}}, "tables": {"by_mail": {"column_vindexes": [{"column": "mail", "name": "x"}]}}}`},
 		"shop": {Shards: []string{"-"}, JSON: `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
@@ -45,14 +45,14 @@ func TestLookupRowsOfTriedInsert(t *testing.T) {
 	src := []byte("INSERT INTO person (id, mail) VALUES (1, 'a@x'), (2, 'b@x'), (3, 'c@x'), (4, 'd@x')")
 	_, slots, _ := parse.Fingerprint(src, parse.Mode{}, nil)
 	p := must(plan.Build(src, slots, must(parse.Parse(src, parse.Mode{})), plan.Env{VSchema: cluster, Keyspace: "shop"}))
-	closed := errors.New("no more writes")
-	s := &retrying{fake: newFake(t, "-"), deeds: map[string]any{}}
-	s.refuse["-"] = closed
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &answer{}); !errors.Is(err, closed) || len(s.lookup) != 1 {
-		t.Fatalf("the first try: %v, lookup rows by %q", err, s.lookup)
+	rejected := errors.New("no more writes")
+	s := &retrySession{fake: newFake(t, "-"), memo: map[string]any{}}
+	s.queryErr["-"] = rejected
+	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); !errors.Is(err, rejected) || len(s.lookup) != 1 {
+		t.Fatalf("first attempt: %v, lookup statements %q", err, s.lookup)
 	}
 	s.shards = newFake(t, "-80", "80-").shards
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &answer{}); err != nil || len(s.lookup) != 1 {
-		t.Errorf("the second try: %v, lookup rows by %q", err, s.lookup)
+	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil || len(s.lookup) != 1 {
+		t.Errorf("second attempt: %v, lookup statements %q", err, s.lookup)
 	}
 }

@@ -12,8 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// broadcast runs a schema change on all shards at the same time. Servers commit each such change at once, so nothing takes
-// back what some shards did when others fail: the error says which did what.
+// broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back if other shards fail. The error therefore lists the shards that succeeded and those that failed.
 func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error) {
 	shards, err := r.s.Shards(b.Keyspace)
 	if err != nil {
@@ -42,17 +41,17 @@ func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error)
 		if first == nil {
 			first = err
 		}
-		failed = append(failed, shards[i].Name+" ("+reason(err)+")")
+		failed = append(failed, shards[i].Name+" ("+errorMessage(err)+")")
 	}
 	if len(done) == 0 {
 		return wire.OK{}, first
 	}
-	// The cause is not wrapped: who holds statements during a failover must not run this one again.
-	return wire.OK{}, errcode.New(errcode.PartialDDL, strings.Join(done, ", "), strings.Join(failed, "; "), b.Again)
+	// Do not wrap the cause: failover buffering must not retry this statement.
+	return wire.OK{}, errcode.New(errcode.PartialDDL, strings.Join(done, ", "), strings.Join(failed, "; "), b.RetryHint)
 }
 
-// reason is a server's error, or any other, on one line.
-func reason(err error) string {
+// errorMessage returns the message of a server error, or the text of any other error.
+func errorMessage(err error) string {
 	var my *wire.MySQLError
 	if errors.As(err, &my) {
 		return my.Message

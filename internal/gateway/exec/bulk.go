@@ -9,17 +9,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// bulk writes the rows of a large statement batch by batch, all or nothing, so that no more than one batch is in memory
-// in any other form than the statement's own text.
-func (n *inserting) bulk(ctx context.Context, sink Sink) (total wire.OK, err error) {
-	if err := n.reserve(ctx); err != nil {
+// bulk inserts the rows of a large statement in batches, atomically. Only one batch at a time is kept in parsed form.
+func (n *inserter) bulk(ctx context.Context, sink Sink) (total wire.OK, err error) {
+	if err := n.reserveSequence(ctx); err != nil {
 		return wire.OK{}, err
 	}
 	columns, before := n.columns, 0
 	err = n.run.atomic(ctx, true, func() error {
 		for _, span := range n.op.Bulk {
 			n.columns = columns
-			if err := n.load(span, before); err != nil {
+			if err := n.loadBatch(span, before); err != nil {
 				return err
 			}
 			before += len(n.rows)
@@ -34,8 +33,8 @@ func (n *inserting) bulk(ctx context.Context, sink Sink) (total wire.OK, err err
 	return total, err
 }
 
-// load makes a batch the rows at hand. before is how many rows came before it.
-func (n *inserting) load(span parse.Span, before int) (err error) {
+// loadBatch parses the batch at span into n.rows. before is the number of rows in earlier batches.
+func (n *inserter) loadBatch(span parse.Span, before int) (err error) {
 	if n.rows, err = plan.BulkRows(n.run.in.Src, span, n.run.s.Mode()); err != nil {
 		return err
 	}
@@ -47,15 +46,15 @@ func (n *inserting) load(span parse.Span, before int) (err error) {
 	return nil
 }
 
-// reserve takes the values of the table's sequence for all batches at once, because clients count on from the first.
-func (n *inserting) reserve(ctx context.Context) error {
+// reserveSequence reserves the sequence values for all batches at once, because clients assume that generated IDs are consecutive.
+func (n *inserter) reserveSequence(ctx context.Context) error {
 	auto := n.op.Table.AutoIncrement
 	if auto == nil {
 		return nil
 	}
 	at, missing, before := n.column(auto.Column), int64(0), 0
 	for _, span := range n.op.Bulk {
-		if err := n.load(span, before); err != nil {
+		if err := n.loadBatch(span, before); err != nil {
 			return err
 		}
 		for i, row := range n.rows {
@@ -65,7 +64,7 @@ func (n *inserting) reserve(ctx context.Context) error {
 			needs := at < 0
 			if !needs {
 				var err error
-				if needs, err = n.generates(row[at]); err != nil {
+				if needs, err = n.needsSequenceValue(row[at]); err != nil {
 					return err
 				}
 			}
@@ -79,6 +78,6 @@ func (n *inserting) reserve(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	n.reserved, err = n.run.s.Sequence(ctx, auto.Sequence, missing)
+	n.nextID, err = n.run.s.Sequence(ctx, auto.Sequence, missing)
 	return err
 }

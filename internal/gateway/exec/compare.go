@@ -14,39 +14,37 @@ import (
 
 // keyCompare compares rows by one key.
 type keyCompare struct {
-	col  int
-	typ  value.Type
-	raw  bool // byte by byte: weight strings, and what only has to be told apart
-	desc bool
-	own  func(text []byte) [16]byte // what orders the values of a type with an order of its own
+	col     int
+	typ     value.Type
+	raw     bool // compare bytes: for weight strings and equality checks
+	desc    bool
+	sortKey func(text []byte) [16]byte // set for types that do not sort as text
 }
 
-// typeOf is the type of a column as values are compared by.
+// typeOf returns the type used to compare the column's values.
 func typeOf(c *wire.Column) value.Type {
 	return value.TypeOf(c.Type, c.Flags, c.Charset, c.Decimals, c.Length)
 }
 
-// ownOrder returns what orders the values of a column of MariaDB's types UUID, INET4 and INET6, whose order is not that of their texts; nil for any other. On the
-// wire they are texts of 36, 15 and 39 characters, of one to four bytes each, that are unsigned, which no other text is.
-func ownOrder(c *wire.Column) func(text []byte) [16]byte {
+// customSortKey returns the sort key function for MariaDB's UUID, INET4 and INET6 types, which do not sort like their text. It returns nil for other types. In the protocol these columns are strings of 36, 15 and 39 characters, at one to four bytes per character. They are the only strings with the UNSIGNED flag.
+func customSortKey(c *wire.Column) func(text []byte) [16]byte {
 	if c.Type != wire.TypeString || c.Flags&wire.FlagUnsigned == 0 {
 		return nil
 	}
 	is := func(n uint32) bool { return c.Length%n == 0 && c.Length/n <= 4 }
 	switch {
 	case is(uuidLength):
-		return uuidOrder
+		return uuidSortKey
 	case is(15), is(39):
-		return addressOrder
+		return addressSortKey
 	}
 	return nil
 }
 
 const uuidLength = 36
 
-// uuidOrder turns a UUID into bytes in MariaDB's order: by the node first, then the clock sequence and the parts of the time from high to low, which brings those of one host and time together.
-// Versions from 6 on, and what is no UUID by RFC 9562, are ordered as they are written (seen on 10.11.14).
-func uuidOrder(text []byte) (out [16]byte) {
+// uuidSortKey converts a UUID to bytes that sort in MariaDB's order: node, clock sequence, then the time fields from high to low. This groups UUIDs by host and time. Versions 6 and later, and values that are not RFC 9562 UUIDs, sort as written (observed on 10.11.14).
+func uuidSortKey(text []byte) (out [16]byte) {
 	var b [16]byte
 	digits := bytes.ReplaceAll(text, []byte("-"), nil)
 	if len(digits) != 2*len(b) {
@@ -66,45 +64,44 @@ func uuidOrder(text []byte) (out [16]byte) {
 	return out
 }
 
-// addressOrder turns an address into its bytes.
-func addressOrder(text []byte) (out [16]byte) {
+// addressSortKey converts an IP address to its binary form.
+func addressSortKey(text []byte) (out [16]byte) {
 	if a, err := netip.ParseAddr(string(text)); err == nil {
 		copy(out[:], a.AsSlice())
 	}
 	return out
 }
 
-// comparers resolves keys against the columns of the rows. plus has a bit for each key whose weight has to be asked
-// for as a number, because it orders an enumeration; equal says that only equality matters, where a label will do.
-func comparers(keys []plan.Key, cols []wire.Column, equal bool) (out []keyCompare, plus uint64, err error) {
+// comparers resolves keys against the result columns. numericKeys has a bit set for each key that sorts an ENUM or SET, whose weight must be requested as a number. If equalityOnly is set, comparing the labels is sufficient.
+func comparers(keys []plan.Key, cols []wire.Column, equalityOnly bool) (out []keyCompare, numericKeys uint64, err error) {
 	for _, k := range keys {
-		at := index(k.Col, len(cols))
+		at := columnIndex(k.Col, len(cols))
 		if at < 0 {
-			return nil, 0, errcode.New(errcode.InternalFault, "a sort key is beyond the columns of the shards")
+			return nil, 0, errcode.New(errcode.InternalFault, "sort key refers to a column that the shards did not return")
 		}
 		c := keyCompare{col: at, typ: typeOf(&cols[at]), desc: k.Desc}
-		weighed := k.Weight != plan.NoColumn
+		hasWeight := k.Weight != plan.NoColumn
 		switch kind := c.typ.Kind(); {
-		case kind == value.KindJSON && !equal:
+		case kind == value.KindJSON && !equalityOnly:
 			return nil, 0, errcode.New(errcode.Unsupported, "ORDER BY a JSON value over several shards", "order by a value extracted from it")
-		case ownOrder(&cols[at]) != nil:
-			c.own = ownOrder(&cols[at])
-		case (kind == value.KindEnum || kind == value.KindSet) && !equal && weighed && k.Number >= 0:
-			plus |= 1 << min(k.Number, 63)
-			c.col = index(k.Weight, len(cols))
+		case customSortKey(&cols[at]) != nil:
+			c.sortKey = customSortKey(&cols[at])
+		case (kind == value.KindEnum || kind == value.KindSet) && !equalityOnly && hasWeight && k.Number >= 0:
+			numericKeys |= 1 << min(k.Number, 63)
+			c.col = columnIndex(k.Weight, len(cols))
 			c.typ = typeOf(&cols[c.col])
-		case kind == value.KindString && weighed:
-			c.col, c.raw = index(k.Weight, len(cols)), true
+		case kind == value.KindString && hasWeight:
+			c.col, c.raw = columnIndex(k.Weight, len(cols)), true
 		case !kind.Comparable():
 			c.raw = true
 		}
 		out = append(out, c)
 	}
-	return out, plus, nil
+	return out, numericKeys, nil
 }
 
-// index turns a Column into an index; -1 when it is outside.
-func index(c plan.Column, width int) int {
+// columnIndex converts c to a column index, or -1 if it is out of range.
+func columnIndex(c plan.Column, width int) int {
 	n := int(c)
 	if n < 0 {
 		n += width
@@ -115,7 +112,7 @@ func index(c plan.Column, width int) int {
 	return n
 }
 
-// compareRows orders two rows; NULL comes before everything else.
+// compareRows compares two rows. NULL sorts first.
 func compareRows(a, b [][]byte, keys []keyCompare) int {
 	for i := range keys {
 		k := &keys[i]
@@ -131,10 +128,10 @@ func compareRows(a, b [][]byte, keys []keyCompare) int {
 	return 0
 }
 
-// compareValues orders two values of one key.
+// compareValues compares two values of one key.
 func compareValues(a, b []byte, k *keyCompare) int {
-	if k.own != nil && a != nil && b != nil {
-		x, y := k.own(a), k.own(b)
+	if k.sortKey != nil && a != nil && b != nil {
+		x, y := k.sortKey(a), k.sortKey(b)
 		return bytes.Compare(x[:], y[:])
 	}
 	if k.raw && a != nil && b != nil {
@@ -143,8 +140,8 @@ func compareValues(a, b []byte, k *keyCompare) int {
 	return value.Compare(a, b, &k.typ)
 }
 
-// appendIdentity writes what rows that are equal by the keys have in common, and others don't.
-func appendIdentity(dst []byte, row [][]byte, keys []keyCompare) []byte {
+// appendGroupKey appends an encoding of the row's keys. Two rows have the same encoding if and only if their keys are equal.
+func appendGroupKey(dst []byte, row [][]byte, keys []keyCompare) []byte {
 	for i := range keys {
 		v := row[keys[i].col]
 		if v == nil {
@@ -162,7 +159,7 @@ func appendIdentity(dst []byte, row [][]byte, keys []keyCompare) []byte {
 	return dst
 }
 
-// canonicalZero makes the zeros of a number type alike: -0, 0.00.
+// canonicalZero normalizes numeric zeros such as -0 and 0.00 to "0".
 func canonicalZero(v []byte) []byte {
 	for _, c := range v {
 		if c != '0' && c != '.' && c != '-' {

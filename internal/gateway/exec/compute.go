@@ -11,45 +11,44 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// compute has a server compute the expressions whose values decide the shard of a row, and writes the results into the
-// rows in their place: UUID() must give the row the value that it is placed by.
-func (n *inserting) compute(ctx context.Context) error {
-	type spot struct{ row, at int }
-	var spots []spot
-	fill := plan.Filling{Src: n.run.in.Src, Slots: n.run.in.Slots}
+// evalVindexExprs evaluates the expressions in vindex columns on a server and replaces them with the results. This ensures that a row with, for example, UUID() stores the same value that it was routed by.
+func (n *inserter) evalVindexExprs(ctx context.Context) error {
+	type position struct{ row, at int }
+	var positions []position
+	fill := plan.Bindings{Src: n.run.in.Src, Slots: n.run.in.Slots}
 	sql := []byte("SELECT ")
 	for _, cv := range n.op.Table.ColumnVindexes {
 		for _, c := range cv.Columns {
 			at := n.column(c)
 			for i, row := range n.rows {
-				if at < 0 || at >= len(row) || !row[at].Alone {
+				if at < 0 || at >= len(row) || !row[at].Standalone {
 					continue
 				}
-				if len(spots) > 0 {
+				if len(positions) > 0 {
 					sql = append(sql, ", "...)
 				}
 				sql = row[at].Text.Fill(sql, fill)
-				spots = append(spots, spot{i, at})
+				positions = append(positions, position{i, at})
 				n.rows[i] = append([]plan.InsertValue(nil), row...)
-				n.rows[i][at].Alone = false
+				n.rows[i][at].Standalone = false
 			}
 		}
 	}
-	if len(spots) == 0 {
+	if len(positions) == 0 {
 		return nil
 	}
-	values, err := Once(n.run.s, string(sql), func() ([]vindex.Value, error) { return n.answer(ctx, sql) })
-	if err != nil || len(values) != len(spots) {
+	values, err := Once(n.run.s, string(sql), func() ([]vindex.Value, error) { return n.queryValues(ctx, sql) })
+	if err != nil || len(values) != len(positions) {
 		return err
 	}
-	for i, s := range spots {
+	for i, s := range positions {
 		n.rows[s.row][s.at] = n.run.constant(values[i])
 	}
 	return nil
 }
 
-// answer returns the values of the one row that a query of constants has.
-func (n *inserting) answer(ctx context.Context, sql []byte) ([]vindex.Value, error) {
+// queryValues runs a SELECT without tables and returns the values of its single row.
+func (n *inserter) queryValues(ctx context.Context, sql []byte) ([]vindex.Value, error) {
 	rows, err := n.run.s.Query(ctx, ShardRef{n.op.Table.Keyspace.Name, n.shards[0].Name}, Query{SQL: sql})
 	if err != nil {
 		return nil, err
@@ -57,34 +56,33 @@ func (n *inserting) answer(ctx context.Context, sql []byte) ([]vindex.Value, err
 	var out []vindex.Value
 	cols := rows.Columns()
 	for rows.Next() {
-		row, err := n.run.held.keep(rows.Values())
+		row, err := n.run.mem.copyRow(rows.Values())
 		if err != nil {
-			return nil, closing(rows, errcode.New(errcode.WriteRowLimit, n.run.s.Limits().MaxRows))
+			return nil, closeWithError(rows, errcode.New(errcode.WriteRowLimit, n.run.s.Limits().MaxRows))
 		}
 		for i := range row {
 			out = append(out, columnValue(&cols[i], row[i]))
 		}
 	}
-	return out, closing(rows, rows.Err())
+	return out, closeWithError(rows, rows.Err())
 }
 
-// kept is a value as the row will have it, for a vindex: of a number with a point or an exponent the integer, unless the
-// column is known to hold text. So a row that is inserted with 2.0 is found with 2.
-func (n *inserting) kept(vx vindex.Vindex, column string, v vindex.Value) vindex.Value {
-	if !vindex.Fraction(v) || strings.HasPrefix(vx.Type(), "unicode_loose") {
+// storedValue returns v as the column will store it, for use by a vindex. A number with a fraction or exponent becomes an integer, unless the column is known to hold text. A row inserted with 2.0 can thus be found with 2.
+func (n *inserter) storedValue(vx vindex.Vindex, column string, v vindex.Value) vindex.Value {
+	if !vindex.IsFractional(v) || strings.HasPrefix(vx.Type(), "unicode_loose") {
 		return v
 	}
 	c := n.op.Table.Column(column)
 	if c == nil || !strings.HasSuffix(c.Type, "CHAR") && !strings.HasSuffix(c.Type, "TEXT") {
-		if stored, ok := asStored(v); ok {
+		if stored, ok := toStoredInteger(v); ok {
 			return stored
 		}
 	}
 	return v
 }
 
-// asStored is the integer that a column of integers keeps of a value that is none; ok is false when there is none.
-func asStored(v vindex.Value) (out vindex.Value, ok bool) {
+// toStoredInteger returns the value that an integer column stores for the non-integer value v. ok is false if there is no such conversion.
+func toStoredInteger(v vindex.Value) (out vindex.Value, ok bool) {
 	text := string(v.Raw)
 	switch v.Kind {
 	case vindex.Decimal: // rounded half away from zero
@@ -103,7 +101,7 @@ func asStored(v vindex.Value) (out vindex.Value, ok bool) {
 	case vindex.Float:
 		f, err := strconv.ParseFloat(text, 64)
 		f = math.RoundToEven(f)
-		const exact = 1 << 53 // beyond, not every integer is a float
+		const exact = 1 << 53 // larger integers are not all representable as floats
 		if err != nil || math.Abs(f) > exact {
 			return v, false
 		}

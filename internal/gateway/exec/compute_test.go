@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-func TestAsStored(t *testing.T) {
+func TestToStoredInteger(t *testing.T) {
 	for _, c := range []struct {
 		kind vindex.ValueKind
 		raw  string
@@ -20,7 +20,7 @@ func TestAsStored(t *testing.T) {
 		{vindex.HexLiteral, "0xffffffffffffffffff", ""}, {vindex.BitLiteral, "b'101'", "5"}, {vindex.HexLiteral, "x'0'", ""},
 		{vindex.Text, "12", ""}, {vindex.Int, "12", ""}, {vindex.Null, "", ""},
 	} {
-		v, ok := asStored(vindex.Value{Kind: c.kind, Raw: []byte(c.raw)})
+		v, ok := toStoredInteger(vindex.Value{Kind: c.kind, Raw: []byte(c.raw)})
 		if got := string(v.Raw); ok != (c.want != "") || ok && got != c.want {
 			t.Errorf("kind %v %q: %q %v, want %q", c.kind, c.raw, got, ok, c.want)
 		}

@@ -1,9 +1,6 @@
-// Package exec runs the plans that are more than one statement for one shard: it finds the shards of values, asks them
-// concurrently, and merges, groups, limits and finishes their answers; it splits writes by shard and keeps lookup
-// rows and sequences.
+// Package exec executes plans that need more than forwarding one statement to one shard. It maps values to shards and queries them concurrently. It then merges, groups, limits and post-processes the results. It also splits writes by shard and maintains lookup vindexes and sequences.
 //
-// It holds no connections and no transaction: those are the session's, behind the interface Session. It does not
-// decide how a statement is run (package sql/plan does), and it does not hold more rows than the session's Limits.
+// Package sql/plan builds the plans. Connections and transactions belong to the Session. The session's Limits bound the rows kept in memory.
 package exec
 
 import (
@@ -24,37 +21,36 @@ type ShardRef struct{ Keyspace, Shard string }
 type Query struct {
 	SQL     []byte
 	Write   bool // changes rows
-	Lock    bool // locks rows without changing them: only the primary will do, inside a transaction
-	MaxRows int  // the caller reads no more rows than this; 0: all
+	Lock    bool // locking read: must run on the primary, in the transaction
+	MaxRows int  // the most rows the caller will read; 0 means all
 }
 
-// Limits bound what one statement may hold in the gateway.
+// Limits bounds the gateway memory that one statement may use.
 type Limits struct {
 	MaxRows  int // rows that are sorted, grouped or compared
-	MaxBytes int // bytes of such rows
-	// Reserve takes bytes of the gateway's memory until the statement ends; nil: there is always enough.
+	MaxBytes int // total size of those rows
+	// Reserve reserves gateway memory until the statement ends. If it is nil, no reservation is needed.
 	Reserve func(bytes int) error
 }
 
-// Session is what the executor needs of the client's session: its transaction, settings and connections.
+// Session gives the executor access to the client session's transaction, settings and connections.
 type Session interface {
 	// Shards returns the serving shards of a keyspace, sorted by range.
 	Shards(keyspace string) ([]vschema.ShardInfo, error)
-	// Query runs a statement within the session's open transaction (begun on that shard as needed), or on its own
-	// when there is none. Different shards may be asked concurrently; one shard only when its last Rows are closed.
+	// Query runs a statement in the session's open transaction, beginning it on the shard if necessary. Without a transaction it uses autocommit. Different shards may be queried concurrently. A shard may be queried again only after its previous Rows are closed.
 	Query(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// EnterTxn makes what follows all or nothing over the shards, until exit is called with the outcome.
+	// EnterTxn makes the following queries atomic across shards, until exit is called with the outcome.
 	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
 	// Sequence reserves n values and returns the first.
 	Sequence(ctx context.Context, seq *vschema.Table, n int64) (first int64, err error)
-	// InTransaction says whether the statement is one of a transaction of the client's.
+	// InTransaction reports whether the statement runs in a client transaction.
 	InTransaction() bool
-	// Autonomous runs a statement outside the transaction on a connection of its own.
+	// Autonomous runs a statement outside the transaction, on a separate connection.
 	Autonomous(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// Remember keeps what came of something that outlives the statement's failure. When the statement is tried again, Recall returns it as often as it was done.
-	Remember(what string, got any)
-	Recall(what string) (got any, ok bool)
-	// SetInsertID says what LAST_INSERT_ID() is after the statement.
+	// Memoize stores the result of a side effect that survives the statement's failure. When the statement is retried, Memoized returns each stored result once.
+	Memoize(key string, result any)
+	Memoized(key string) (result any, ok bool)
+	// SetInsertID sets the value of LAST_INSERT_ID() after the statement.
 	SetInsertID(id uint64)
 	// Note adds a note to the statement's warnings.
 	Note(code uint16, text string)
@@ -63,73 +59,72 @@ type Session interface {
 	MariaDB() bool
 }
 
-// Once does what outlives the statement's failure, or whose answer has to be the same when the statement is tried again, unless a try before has done it.
-func Once[T any](s Session, what string, do func() (T, error)) (T, error) {
-	if got, ok := s.Recall(what); ok {
-		return got.(T), nil
+// Once calls do and memoizes its result, or returns the result from an earlier attempt of the statement. Use it for side effects that survive a rollback and for values that must not change on retry.
+func Once[T any](s Session, key string, do func() (T, error)) (T, error) {
+	if result, ok := s.Memoized(key); ok {
+		return result.(T), nil
 	}
-	got, err := do()
+	result, err := do()
 	if err == nil {
-		s.Remember(what, got)
+		s.Memoize(key, result)
 	}
-	return got, err
+	return result, err
 }
 
-// FoundRows is implemented by sessions that answer FOUND_ROWS() after SQL_CALC_FOUND_ROWS.
+// FoundRows is implemented by sessions that support FOUND_ROWS() after SQL_CALC_FOUND_ROWS.
 type FoundRows interface{ SetFoundRows(n uint64) }
 
 // Visibility is implemented by sessions whose users may not see every keyspace.
 type Visibility interface{ MaySee(keyspace string) bool }
 
-// Rows is the answer of one shard. It must be closed; Close reads what is left.
+// Rows is the result from one shard. It must be closed; Close drains any remaining rows.
 type Rows interface {
 	Columns() []wire.Column
 	Next() bool
-	Raw() []byte      // the row as it came, valid until the next call of Next
+	Raw() []byte      // the undecoded row, valid until the next call to Next
 	Values() [][]byte // the row's values, nil for NULL, valid until the next call of Next
 	Err() error
-	OK() wire.OK // after the last row
+	OK() wire.OK // valid after the last row
 	Close() error
 }
 
-// Sink takes the answer for the client.
+// Sink receives the result for the client.
 type Sink interface {
 	Columns(cols []wire.Column) error
 	Row(values [][]byte) error
-	RawRow(textRow []byte) error // the payload of a row of the text protocol
+	RawRow(textRow []byte) error // the payload of a text protocol row
 }
 
-// Input is the statement at hand: one of the plan's shape.
+// Input is the statement to execute. It has the same fingerprint as the plan.
 type Input struct {
 	Src    []byte
 	Slots  []parse.Slot
 	Params []vindex.Value
 }
 
-// run is one execution.
+// run is the state of one plan execution.
 type run struct {
-	in     Input
-	s      Session
-	held   held
-	found  uint64 // rows without the LIMIT, when counts is set
-	counts bool
+	in        Input
+	s         Session
+	mem       memTracker
+	found     uint64 // row count before LIMIT, if calcFound is set
+	calcFound bool
 }
 
-// Run executes a plan. For a statement that returns rows the OK carries only status, warnings and info; for a write
-// it carries the sums over the shards.
+// Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and info. For a write it contains the totals across shards.
 func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &run{in: in, s: s, held: held{limits: s.Limits()}}
-	ok, err := r.root(ctx, p, sink)
-	if f, is := s.(FoundRows); is && err == nil && r.counts {
+	r := &run{in: in, s: s, mem: memTracker{limits: s.Limits()}}
+	ok, err := r.execRoot(ctx, p, sink)
+	if f, is := s.(FoundRows); is && err == nil && r.calcFound {
 		f.SetFoundRows(r.found)
 	}
 	return ok, err
 }
 
-// root runs the plan's uppermost node.
-func (r *run) root(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
+// execRoot executes the plan's root operator.
+func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error) {
 	op := p.Root
 	if p.Fast != nil {
 		op = fastRoute(p)
@@ -142,7 +137,7 @@ func (r *run) root(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error
 	case *plan.Broadcast:
 		return r.broadcast(ctx, x)
 	case *plan.Lines:
-		return lines(x, sink)
+		return sendLines(x, sink)
 	case *plan.Note:
 		r.s.Note(x.Code, x.Text)
 		return wire.OK{Affected: x.Affected, Warnings: 1}, nil
@@ -153,16 +148,16 @@ func (r *run) root(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, error
 			return r.write(ctx, x, sink)
 		}
 	case nil:
-		return wire.OK{}, errcode.New(errcode.InternalFault, "a plan has neither a shard nor a tree")
+		return wire.OK{}, errcode.New(errcode.InternalFault, "plan has neither a fast path nor an operator tree")
 	}
 	st, err := r.open(ctx, op)
 	if err != nil {
 		return wire.OK{}, err
 	}
-	return drain(st, sink)
+	return sendRows(st, sink)
 }
 
-// fastRoute is the route that does what a fast plan does.
+// fastRoute converts a fast-path plan into the equivalent Route operator.
 func fastRoute(p *plan.Plan) *plan.Route {
 	f := p.Fast
 	out := &plan.Route{Keyspace: f.Keyspace, Text: f.Rewrite, Write: p.Class == plan.Write, Lock: p.Locks, Dest: plan.Dest{Kind: plan.DestAny}}
@@ -179,8 +174,8 @@ func fastRoute(p *plan.Plan) *plan.Route {
 	return out
 }
 
-// lines sends text that is part of the plan.
-func lines(l *plan.Lines, sink Sink) (wire.OK, error) {
+// sendLines sends text stored in the plan as a single-column result.
+func sendLines(l *plan.Lines, sink Sink) (wire.OK, error) {
 	col := wire.Column{Name: l.Name, Charset: uint16(wire.CharsetUTF8MB4), Length: 1 << 16, Type: wire.TypeVarString, Decimals: 31}
 	if err := sink.Columns([]wire.Column{col}); err != nil {
 		return wire.OK{}, err
@@ -193,18 +188,18 @@ func lines(l *plan.Lines, sink Sink) (wire.OK, error) {
 	return wire.OK{}, nil
 }
 
-// stream is an answer on its way up the tree.
+// stream iterates over the rows that an operator produces.
 type stream interface {
 	Columns() []wire.Column
 	Next() bool
-	Raw() []byte // nil when the row has no form of its own on the wire
+	Raw() []byte // nil if the row has no wire encoding yet
 	Values() [][]byte
 	Err() error
 	OK() wire.OK
 	Close() error
 }
 
-// open starts a node that returns rows.
+// open starts an operator that returns rows.
 func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
 	switch x := op.(type) {
 	case *plan.Route:
@@ -218,17 +213,17 @@ func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
 	case *plan.Sort:
 		return r.openSort(ctx, x)
 	case *plan.Limit:
-		if x.Open {
-			return nil, errcode.New(errcode.InternalFault, "the numbers of a LIMIT were not put in before planning")
+		if x.Parameterized {
+			return nil, errcode.New(errcode.InternalFault, "LIMIT parameters were not bound before planning")
 		}
 		in, err := r.open(ctx, x.Input)
 		if err != nil {
 			return nil, err
 		}
-		l := &limited{stream: in, skip: x.Offset, left: x.Count}
+		l := &limitStream{stream: in, skip: x.Offset, left: x.Count}
 		if x.CalcFound {
 			l.found = &r.found
-			r.counts = true
+			r.calcFound = true
 		}
 		return l, nil
 	case *plan.Strip:
@@ -236,15 +231,15 @@ func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
 		if err != nil {
 			return nil, err
 		}
-		return &stripped{stream: in, hidden: x.Hidden}, nil
+		return &stripStream{stream: in, hidden: x.Hidden}, nil
 	case *plan.Finish:
 		return r.openFinish(ctx, x)
 	}
-	return nil, errcode.New(errcode.InternalFault, "a plan has a node that returns no rows where rows are needed")
+	return nil, errcode.New(errcode.InternalFault, "plan uses an operator that returns no rows as a row source")
 }
 
-// drain sends an answer to the client.
-func drain(st stream, sink Sink) (ok wire.OK, err error) {
+// sendRows sends all rows of st to sink and closes st.
+func sendRows(st stream, sink Sink) (ok wire.OK, err error) {
 	defer func() {
 		if cerr := st.Close(); err == nil {
 			err = cerr
@@ -272,26 +267,26 @@ func drain(st stream, sink Sink) (ok wire.OK, err error) {
 	return wire.OK{}, st.Err()
 }
 
-// held counts what a statement keeps in memory.
-type held struct {
+// memTracker counts the rows and bytes that a statement keeps in memory.
+type memTracker struct {
 	limits      Limits
 	rows, bytes int
-	reserved    int // of the bytes, by limits.Reserve
+	reserved    int // bytes reserved through limits.Reserve
 }
 
 const (
-	// freeBytes may be held without reserving them; so much more is reserved at a time.
-	freeBytes   = 256 << 10
-	reserveStep = 1 << 20
+	// unreservedBytes may be used without a reservation. Beyond that, at least reserveStep bytes are reserved at a time.
+	unreservedBytes = 256 << 10
+	reserveStep     = 1 << 20
 )
 
-// keep copies a row and counts it.
-func (h *held) keep(values [][]byte) ([][]byte, error) {
+// copyRow copies a row and counts it against the limits.
+func (h *memTracker) copyRow(values [][]byte) ([][]byte, error) {
 	n := 0
 	for _, v := range values {
 		n += len(v)
 	}
-	// A row costs a slice header of 24 bytes per value besides its bytes.
+	// Each value also needs a 24-byte slice header.
 	if err := h.add(1, n+24*len(values)); err != nil {
 		return nil, err
 	}
@@ -308,7 +303,7 @@ func (h *held) keep(values [][]byte) ([][]byte, error) {
 	return out, nil
 }
 
-func (h *held) add(rows, bytes int) error {
+func (h *memTracker) add(rows, bytes int) error {
 	h.rows += rows
 	h.bytes += bytes
 	if h.limits.MaxRows > 0 && h.rows > h.limits.MaxRows {
@@ -317,8 +312,8 @@ func (h *held) add(rows, bytes int) error {
 	if h.limits.MaxBytes > 0 && h.bytes > h.limits.MaxBytes {
 		return errcode.New(errcode.ByteLimit, h.limits.MaxBytes)
 	}
-	if lack := h.bytes - h.reserved; lack > freeBytes && h.limits.Reserve != nil {
-		step := max(lack, reserveStep)
+	if needed := h.bytes - h.reserved; needed > unreservedBytes && h.limits.Reserve != nil {
+		step := max(needed, reserveStep)
 		if err := h.limits.Reserve(step); err != nil {
 			return err
 		}

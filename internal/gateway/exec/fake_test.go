@@ -22,25 +22,25 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is a session whose shards answer every statement with rows given in advance.
+// fake is a session whose shards return predefined rows for every statement.
 type fake struct {
-	t      *testing.T
-	shards []vschema.ShardInfo
-	rows   map[string][][]string // by shard
-	cols   []wire.Column
-	fail   map[string]error // the error after the rows of a shard
-	refuse map[string]error // the error instead of an answer
-	limits exec.Limits
+	t        *testing.T
+	shards   []vschema.ShardInfo
+	rows     map[string][][]string // by shard
+	cols     []wire.Column
+	rowsErr  map[string]error // returned after a shard's rows
+	queryErr map[string]error // returned instead of a result
+	limits   exec.Limits
 
 	mu   sync.Mutex
 	open int
 	sql  []string
 	txns []string
-	next int64 // of the sequence's table
+	next int64 // next_id in the sequence table
 }
 
 func newFake(t *testing.T, names ...string) *fake {
-	f := &fake{t: t, rows: map[string][][]string{}, fail: map[string]error{}, refuse: map[string]error{}, next: 1}
+	f := &fake{t: t, rows: map[string][][]string{}, rowsErr: map[string]error{}, queryErr: map[string]error{}, next: 1}
 	for _, n := range names {
 		r, err := vindex.ParseShardName(n)
 		if err != nil {
@@ -50,7 +50,7 @@ func newFake(t *testing.T, names ...string) *fake {
 	}
 	t.Cleanup(func() {
 		if f.open != 0 {
-			t.Errorf("%d answers were not closed", f.open)
+			t.Errorf("%d results were not closed", f.open)
 		}
 	})
 	return f
@@ -62,11 +62,11 @@ func (f *fake) Query(_ context.Context, sh exec.ShardRef, q exec.Query) (exec.Ro
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.sql = append(f.sql, sh.Shard+": "+string(q.SQL))
-	if err := f.refuse[sh.Shard]; err != nil {
+	if err := f.queryErr[sh.Shard]; err != nil {
 		return nil, err
 	}
 	f.open++
-	return &fakeRows{f: f, rows: f.rows[sh.Shard], err: f.fail[sh.Shard], write: q.Write}, nil
+	return &fakeRows{f: f, rows: f.rows[sh.Shard], err: f.rowsErr[sh.Shard], write: q.Write}, nil
 }
 
 func (f *fake) InTransaction() bool { return true }
@@ -81,7 +81,7 @@ func (f *fake) EnterTxn(context.Context) (func(error) error, error) {
 
 func (f *fake) Sequence(context.Context, *vschema.Table, int64) (int64, error) { return 1, nil }
 
-// Autonomous plays the table of a sequence.
+// Autonomous simulates a sequence table.
 func (f *fake) Autonomous(_ context.Context, _ exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -97,8 +97,8 @@ func (f *fake) Autonomous(_ context.Context, _ exec.ShardRef, q exec.Query) (exe
 	return r, nil
 }
 
-func (f *fake) Remember(string, any)      {}
-func (f *fake) Recall(string) (any, bool) { return nil, false }
+func (f *fake) Memoize(string, any)         {}
+func (f *fake) Memoized(string) (any, bool) { return nil, false }
 
 func (f *fake) SetInsertID(uint64)  {}
 func (f *fake) Note(uint16, string) {}
@@ -165,14 +165,14 @@ func route() *plan.Route {
 	return &plan.Route{Keyspace: "shop", Dest: plan.Dest{Kind: plan.DestAll}, Text: &plan.Text{}}
 }
 
-func execute(f *fake, root plan.Op) (*answer, error) {
-	a := &answer{}
+func execute(f *fake, root plan.Op) (*result, error) {
+	a := &result{}
 	var err error
 	a.ok, err = exec.Run(f.t.Context(), &plan.Plan{Root: root, Class: plan.Read}, exec.Input{Src: []byte("x")}, f, a)
 	return a, err
 }
 
-// key orders by the only column.
+// byFirst sorts by the only column.
 var byFirst = []plan.Key{{Col: 0, Weight: plan.NoColumn, Number: -1}}
 
 func threeShards(t *testing.T) *fake {
@@ -214,8 +214,8 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-// TestErrorsOfShards has a shard fail at once, or in the middle of its rows, under every kind of node.
-func TestErrorsOfShards(t *testing.T) {
+// TestShardErrorsPropagate fails a shard immediately or mid-result, under every kind of operator.
+func TestShardErrorsPropagate(t *testing.T) {
 	broken := errors.New("server lost")
 	for name, root := range map[string]plan.Op{
 		"concat": route(), "merge": &plan.Merge{Input: route(), Keys: byFirst}, "sort": &plan.Sort{Input: route(), Keys: byFirst},
@@ -224,14 +224,14 @@ func TestErrorsOfShards(t *testing.T) {
 	} {
 		for _, shard := range []string{"-40", "40-80", "80-"} {
 			f := threeShards(t)
-			f.fail[shard] = broken
+			f.rowsErr[shard] = broken
 			if _, err := execute(f, root); !errors.Is(err, broken) {
-				t.Errorf("%s: rows of %s break off, the error is %v", name, shard, err)
+				t.Errorf("%s: shard %s failed mid-result, got error %v", name, shard, err)
 			}
 			f = threeShards(t)
-			f.refuse[shard] = broken
+			f.queryErr[shard] = broken
 			if _, err := execute(f, root); !errors.Is(err, broken) {
-				t.Errorf("%s: %s refuses, the error is %v", name, shard, err)
+				t.Errorf("%s: shard %s rejected the query, got error %v", name, shard, err)
 			}
 		}
 	}
@@ -244,40 +244,40 @@ func TestLimits(t *testing.T) {
 		f := threeShards(t)
 		f.limits = exec.Limits{MaxRows: 3}
 		if _, err := execute(f, root); !errcode.Has(err, errcode.RowLimit) {
-			t.Errorf("%s beyond the rows: %v", name, err)
+			t.Errorf("%s over the row limit: %v", name, err)
 		}
 		f = threeShards(t)
 		f.limits = exec.Limits{MaxBytes: 60}
 		if _, err := execute(f, root); !errcode.Has(err, errcode.ByteLimit) {
-			t.Errorf("%s beyond the bytes: %v", name, err)
+			t.Errorf("%s over the byte limit: %v", name, err)
 		}
 	}
 	f := threeShards(t)
 	f.limits = exec.Limits{MaxRows: 1, MaxBytes: 1}
 	if _, err := execute(f, &plan.Merge{Input: route(), Keys: byFirst}); err != nil {
-		t.Errorf("a merge holds no rows, but is limited: %v", err)
+		t.Errorf("a streaming merge hit the memory limits: %v", err)
 	}
 }
 
-// stopping is a client that goes away after some rows.
-type stopping struct {
-	answer
+// disconnectingSink simulates a client that disconnects after some rows.
+type disconnectingSink struct {
+	result
 	after int
 }
 
 var errGone = errors.New("client is gone")
 
-func (s *stopping) RawRow(raw []byte) error {
+func (s *disconnectingSink) RawRow(raw []byte) error {
 	if s.after--; s.after < 0 {
 		return errGone
 	}
-	return s.answer.RawRow(raw)
+	return s.result.RawRow(raw)
 }
 
-func TestClientGoesAway(t *testing.T) {
+func TestClientDisconnects(t *testing.T) {
 	for _, root := range []plan.Op{route(), &plan.Merge{Input: route(), Keys: byFirst}} {
 		f := threeShards(t)
-		_, err := exec.Run(t.Context(), &plan.Plan{Root: root, Class: plan.Read}, exec.Input{}, f, &stopping{after: 2})
+		_, err := exec.Run(t.Context(), &plan.Plan{Root: root, Class: plan.Read}, exec.Input{}, f, &disconnectingSink{after: 2})
 		if !errors.Is(err, errGone) {
 			t.Errorf("error is %v", err)
 		}
@@ -319,35 +319,35 @@ func TestWritesAreAtomic(t *testing.T) {
 		t.Errorf("a write of three shards gives %+v, %v, transactions %v", a.ok, err, f.txns)
 	}
 	f = threeShards(t)
-	f.refuse["80-"] = errors.New("duplicate")
+	f.queryErr["80-"] = errors.New("duplicate")
 	if _, err := execute(f, r); err == nil || strings.Join(f.txns, " ") != "begin rollback" {
 		t.Errorf("a failed write gives %v, transactions %v", err, f.txns)
 	}
 }
 
-// TestBroadcast has schema changes fail nowhere, everywhere and on some shards.
+// TestBroadcast runs DDL that fails on no shard, on all shards and on some shards.
 func TestBroadcast(t *testing.T) {
-	ddl := &plan.Broadcast{Keyspace: "shop", Text: plan.FixedText("CREATE TABLE x (id int)"), Again: "repeat it"}
+	ddl := &plan.Broadcast{Keyspace: "shop", Text: plan.FixedText("CREATE TABLE x (id int)"), RetryHint: "repeat it"}
 	f := newFake(t, "-40", "40-80", "80-")
 	if _, err := execute(f, ddl); err != nil || len(f.sql) != 3 {
 		t.Errorf("%v ran, error %v", f.sql, err)
 	}
 	exists := &wire.MySQLError{Errno: 1050, State: "42S01", Message: "table 'x' already exists"}
 	for _, sh := range []string{"-40", "40-80", "80-"} {
-		f.refuse[sh] = exists
+		f.queryErr[sh] = exists
 	}
 	if _, err := execute(f, ddl); !errors.Is(err, exists) {
-		t.Errorf("all shards refuse, the error is %v", err)
+		t.Errorf("DDL failed on all shards, got error %v", err)
 	}
-	delete(f.refuse, "40-80")
+	delete(f.queryErr, "40-80")
 	_, err := execute(f, ddl)
 	want := "done on shards 40-80, but failed on -40 (table 'x' already exists); 80- (table 'x' already exists); repeat it"
 	if !errcode.Has(err, errcode.PartialDDL) || !strings.Contains(err.Error(), want) || errors.Is(err, exists) {
-		t.Errorf("one shard agrees, the error is %v", err)
+		t.Errorf("DDL succeeded on one shard, got error %v", err)
 	}
 }
 
-// TestSequencesAreUnique has several gateways take values of one sequence at the same time.
+// TestSequencesAreUnique allocates values from one sequence on several gateways concurrently.
 func TestSequencesAreUnique(t *testing.T) {
 	f := newFake(t, "0")
 	f.cols = []wire.Column{intColumn, intColumn}
@@ -379,7 +379,7 @@ func TestSequencesAreUnique(t *testing.T) {
 	wg.Wait()
 	slices.Sort(all)
 	if len(all) != 4*20*(1+7+13) || all[0] != 1 || len(slices.Compact(slices.Clone(all))) != len(all) {
-		t.Errorf("%d values from %d, some of them twice", len(all), all[0])
+		t.Errorf("got %d values starting at %d, want unique values starting at 1", len(all), all[0])
 	}
 	if _, err := exec.NewSequences().Next(t.Context(), f, 0, seq, 0); !errcode.Has(err, errcode.SequenceCount) {
 		t.Errorf("zero values: %v", err)

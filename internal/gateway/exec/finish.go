@@ -13,31 +13,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// maxFinish bounds the rows that are written into a finishing statement: servers parse about 200,000 rows a second in
-// this form, and refuse statements beyond max_allowed_packet.
+// Limits on the rows that openFinish inlines into a statement. Servers parse about 200,000 rows per second in this form, and reject statements larger than max_allowed_packet.
 const (
 	maxFinishRows  = 100_000
 	maxFinishBytes = 12 << 20 // MariaDB's default max_allowed_packet is 16 MB
 )
 
-// openFinish writes the merged rows into a statement and lets a server do the rest.
+// openFinish inlines the merged rows into a query as a derived table, so that a server evaluates the remaining expressions and clauses.
 func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	in, err := r.open(ctx, f.Input)
 	if err != nil {
 		return nil, err
 	}
 	cols := in.Columns()
-	fill := plan.Filling{Src: r.in.Src, Slots: r.in.Slots, Maria: r.s.MariaDB(), Scale: make([]int, len(f.Scale))}
+	fill := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, MariaDB: r.s.MariaDB(), Scale: make([]int, len(f.Scale))}
 	for i, c := range f.Scale {
 		fill.Scale[i] = -1
-		if t := typeOf(&cols[index(c, len(cols))]); t.Kind() == value.KindDecimal {
-			fill.Scale[i] = int(cols[index(c, len(cols))].Decimals)
+		if t := typeOf(&cols[columnIndex(c, len(cols))]); t.Kind() == value.KindDecimal {
+			fill.Scale[i] = int(cols[columnIndex(c, len(cols))].Decimals)
 		}
 	}
-	for _, at := range f.Inside {
+	for _, at := range f.ExprInputs {
 		if t := typeOf(&cols[at]); t.Enum || t.Set {
-			return nil, closing(in, errcode.New(errcode.Unsupported, "an ENUM or SET column in the order or an expression beside aggregates",
-				"group by column + 0 too and order by that, or order the rows in the client"))
+			return nil, closeWithError(in, errcode.New(errcode.Unsupported, "an ENUM or SET column in ORDER BY or in an expression together with aggregates",
+				"also group by column + 0 and order by that, or sort the rows in the client"))
 		}
 	}
 	w := &rowWriter{cols: cols[:max(1, min(f.Columns, len(cols)))], mariadb: r.s.MariaDB(), backslash: !r.s.Mode().NoBackslashEscapes}
@@ -46,14 +45,14 @@ func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	for in.Next() {
 		row := in.Values()
 		if rows == 0 {
-			w.collations(f.Collate, row)
+			w.readCollations(f.Collate, row)
 		}
 		if rows++; rows > maxFinishRows || len(sql) > maxFinishBytes {
-			return nil, closing(in, errcode.New(errcode.RowLimit, maxFinishRows))
+			return nil, closeWithError(in, errcode.New(errcode.RowLimit, maxFinishRows))
 		}
 		sql = w.append(sql, row, rows == 1)
 	}
-	if err := closing(in, in.Err()); err != nil {
+	if err := closeWithError(in, in.Err()); err != nil {
 		return nil, err
 	}
 	if rows == 0 {
@@ -71,23 +70,22 @@ func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	}
 	out, err := r.s.Query(ctx, ShardRef{f.Keyspace, shards[0].Name}, Query{SQL: sql})
 	if err != nil {
-		return nil, fmt.Errorf("finish the statement on %s/%s: %w", f.Keyspace, shards[0].Name, err)
+		return nil, fmt.Errorf("evaluate merged rows on %s/%s: %w", f.Keyspace, shards[0].Name, err)
 	}
-	return &unnamed{stream: out, direct: f.Direct, from: cols}, nil
+	return &finishStream{stream: out, direct: f.Direct, from: cols}, nil
 }
 
-// unnamed hides the name of the inlined rows from column definitions. A column that only passes through is described
-// as the shards described it.
-type unnamed struct {
+// finishStream hides the derived table's name from the column definitions. A column that is passed through unchanged gets the definition that the shards returned.
+type finishStream struct {
 	stream
-	direct []int // for each column: the column of from that it is; -1 for an expression
+	direct []int // per column: its index in from, or -1 for an expression
 	from   []wire.Column
 	cols   []wire.Column
 }
 
-func (u *unnamed) Columns() []wire.Column {
+func (u *finishStream) Columns() []wire.Column {
 	if u.cols == nil {
-		u.cols = hideName(u.stream.Columns())
+		u.cols = hideDerivedTable(u.stream.Columns())
 		for i, at := range u.direct {
 			if at >= 0 && at < len(u.from) && i < len(u.cols) {
 				name := u.cols[i].Name
@@ -99,8 +97,8 @@ func (u *unnamed) Columns() []wire.Column {
 	return u.cols
 }
 
-// hideName returns the columns without the name that a plan gives to a subquery of its own.
-func hideName(cols []wire.Column) []wire.Column {
+// hideDerivedTable returns the columns without the name of the derived table that the plan introduced.
+func hideDerivedTable(cols []wire.Column) []wire.Column {
 	out := append([]wire.Column(nil), cols...)
 	for i := range out {
 		if out[i].Table == plan.FinishName {
@@ -118,18 +116,18 @@ type rowWriter struct {
 	backslash bool // a backslash in a string is an escape
 }
 
-// collations reads the names of the columns' collations from the first row.
-func (w *rowWriter) collations(from []plan.Column, row [][]byte) {
+// readCollations reads the columns' collation names from the first row.
+func (w *rowWriter) readCollations(from []plan.Column, row [][]byte) {
 	w.collation = make([]string, len(w.cols))
 	for i, c := range from {
-		if at := index(c, len(row)); c != plan.NoColumn && at >= 0 && i < len(w.collation) && isName(row[at]) {
+		if at := columnIndex(c, len(row)); c != plan.NoColumn && at >= 0 && i < len(w.collation) && isCollationName(row[at]) {
 			w.collation[i] = string(row[at])
 		}
 	}
 }
 
-// isName reports whether a text can stand in a statement as the name of a collation.
-func isName(v []byte) bool {
+// isCollationName reports whether v is safe to embed in SQL as a collation name.
+func isCollationName(v []byte) bool {
 	for _, c := range v {
 		if c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') {
 			return false
@@ -160,11 +158,11 @@ func (w *rowWriter) append(sql []byte, row [][]byte, first bool) []byte {
 // value writes a constant of the column's type.
 func (w *rowWriter) value(sql []byte, i int, v []byte) []byte {
 	c := &w.cols[i]
-	target := w.castOf(c)
+	target := w.castType(c)
 	if target == "" {
 		return w.text(sql, i, v)
 	}
-	inner := w.mariadb && c.Type == wire.TypeLongLong // MariaDB takes the width of a constant for its type
+	inner := w.mariadb && c.Type == wire.TypeLongLong // MariaDB derives a constant's type from its width
 	if sql = append(sql, "CAST("...); inner {
 		sql = append(sql, "CAST("...)
 	}
@@ -194,8 +192,8 @@ func isNumeric(t byte) bool {
 	return false
 }
 
-// castOf is the type of CAST that gives the column's type; "" for strings.
-func (w *rowWriter) castOf(c *wire.Column) string {
+// castType returns the CAST target for the column's type, or "" for strings.
+func (w *rowWriter) castType(c *wire.Column) string {
 	fraction := ""
 	if c.Decimals > 0 && c.Decimals <= 6 {
 		fraction = fmt.Sprintf("(%d)", c.Decimals)
@@ -209,7 +207,7 @@ func (w *rowWriter) castOf(c *wire.Column) string {
 	case wire.TypeYear, wire.TypeBit:
 		return "UNSIGNED"
 	case wire.TypeDecimal, wire.TypeNewDecimal:
-		// 65 digits hold every decimal there is; the scale is the column's.
+		// 65 digits is the maximum DECIMAL precision. The scale comes from the column.
 		return fmt.Sprintf("DECIMAL(65,%d)", min(c.Decimals, 30))
 	case wire.TypeFloat, wire.TypeDouble:
 		return "DOUBLE"
@@ -234,7 +232,7 @@ func (w *rowWriter) text(sql []byte, i int, v []byte) []byte {
 		if len(v) == 0 {
 			return append(sql, "CAST('' AS BINARY)"...)
 		}
-		// Without the CAST it would be a number wherever a number is wanted.
+		// Without the CAST, a hex literal is treated as a number in numeric contexts.
 		sql = append(sql, "CAST(0x"...)
 		sql = append(sql, hex.EncodeToString(v)...)
 		return append(sql, " AS BINARY)"...)

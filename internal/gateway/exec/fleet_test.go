@@ -18,15 +18,14 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// fleet is a session over one server whose databases play the shards; the database shop holds all rows of the
-// sharded keyspace once more and is the oracle.
-type fleet struct {
+// serverSession is a session on one real server, with one database per shard. Database shop has an unsharded copy of all rows and serves as the oracle.
+type serverSession struct {
 	cluster *vschema.Cluster
 	mode    parse.Mode
 	mariadb bool
 	limits  exec.Limits
 	seqs    *exec.Sequences
-	plans   map[parse.Shape]*plan.Plan // kept for statements of the same shape, as the gateway does
+	plans   map[parse.Digest]*plan.Plan // cached by fingerprint, as in the gateway
 	conns   map[exec.ShardRef]*client.Conn
 	dial    func(database string) (*client.Conn, error)
 
@@ -38,17 +37,17 @@ type fleet struct {
 	last     []string // the latest queries, at most ten
 }
 
-// databases are the databases that play the shards.
+// databases maps each shard to the database that simulates it.
 var databases = map[exec.ShardRef]string{
 	{Keyspace: "shop", Shard: "-80"}: "s1", {Keyspace: "shop", Shard: "80-"}: "s2",
 	{Keyspace: "main", Shard: "0"}: "main",
 }
 
-func newFleet(t *testing.T, srv *servers.Server) *fleet {
+func newServerSession(t *testing.T, srv *servers.Server) *serverSession {
 	t.Helper()
-	f := &fleet{
-		mariadb: srv.Family == servers.MariaDB, limits: exec.Limits{MaxRows: 100_000, MaxBytes: 64 << 20},
-		seqs: exec.NewSequences(), plans: map[parse.Shape]*plan.Plan{}, conns: map[exec.ShardRef]*client.Conn{},
+	f := &serverSession{
+		mariadb: srv.Flavor == servers.MariaDB, limits: exec.Limits{MaxRows: 100_000, MaxBytes: 64 << 20},
+		seqs: exec.NewSequences(), plans: map[parse.Digest]*plan.Plan{}, conns: map[exec.ShardRef]*client.Conn{},
 	}
 	f.mode = parse.Mode{MariaDB: f.mariadb, Version: 90700}
 	if f.mariadb {
@@ -80,7 +79,7 @@ func newFleet(t *testing.T, srv *servers.Server) *fleet {
 	return f
 }
 
-func (f *fleet) open(t *testing.T, database string) *client.Conn {
+func (f *serverSession) open(t *testing.T, database string) *client.Conn {
 	t.Helper()
 	c, err := f.dial(database)
 	if err != nil {
@@ -101,11 +100,11 @@ func mustExec(t *testing.T, c *client.Conn, sql string) {
 	}
 }
 
-func (f *fleet) Shards(keyspace string) ([]vschema.ShardInfo, error) {
+func (f *serverSession) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	return f.cluster.Keyspace(keyspace).Shards, nil
 }
 
-func (f *fleet) Query(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
+func (f *serverSession) Query(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	c := f.conns[sh]
 	if c == nil {
 		return nil, fmt.Errorf("no shard %v", sh)
@@ -130,9 +129,9 @@ func (f *fleet) Query(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec
 	return rows, nil
 }
 
-func (f *fleet) InTransaction() bool { return true }
+func (f *serverSession) InTransaction() bool { return true }
 
-func (f *fleet) EnterTxn(ctx context.Context) (func(error) error, error) {
+func (f *serverSession) EnterTxn(ctx context.Context) (func(error) error, error) {
 	f.inTxn, f.begun = true, map[exec.ShardRef]bool{}
 	return func(err error) error {
 		end := "COMMIT"
@@ -149,12 +148,12 @@ func (f *fleet) EnterTxn(ctx context.Context) (func(error) error, error) {
 	}, nil
 }
 
-func (f *fleet) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
+func (f *serverSession) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
 	return f.seqs.Next(ctx, f, 0, seq, n)
 }
 
-// Autonomous uses a connection of its own, which is closed with the rows.
-func (f *fleet) Autonomous(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
+// Autonomous uses a separate connection, which is closed with the rows.
+func (f *serverSession) Autonomous(ctx context.Context, sh exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	c, err := f.dial(databases[sh])
 	if err != nil {
 		return nil, err
@@ -163,15 +162,15 @@ func (f *fleet) Autonomous(ctx context.Context, sh exec.ShardRef, q exec.Query) 
 	if err != nil {
 		return nil, fmt.Errorf("%w (closing: %v)", err, c.Close())
 	}
-	return &ownRows{Rows: rows, conn: c}, nil
+	return &connClosingRows{Rows: rows, conn: c}, nil
 }
 
-type ownRows struct {
+type connClosingRows struct {
 	*client.Rows
 	conn *client.Conn
 }
 
-func (r *ownRows) Close() error {
+func (r *connClosingRows) Close() error {
 	if r.conn == nil {
 		return nil
 	}
@@ -183,29 +182,29 @@ func (r *ownRows) Close() error {
 	return err
 }
 
-func (f *fleet) Remember(string, any)      {}
-func (f *fleet) Recall(string) (any, bool) { return nil, false }
+func (f *serverSession) Memoize(string, any)         {}
+func (f *serverSession) Memoized(string) (any, bool) { return nil, false }
 
-func (f *fleet) SetInsertID(id uint64) { f.insertID = id }
-func (f *fleet) Note(uint16, string)   {}
-func (f *fleet) Mode() parse.Mode      { return f.mode }
-func (f *fleet) Limits() exec.Limits   { return f.limits }
-func (f *fleet) MariaDB() bool         { return f.mariadb }
+func (f *serverSession) SetInsertID(id uint64) { f.insertID = id }
+func (f *serverSession) Note(uint16, string)   {}
+func (f *serverSession) Mode() parse.Mode      { return f.mode }
+func (f *serverSession) Limits() exec.Limits   { return f.limits }
+func (f *serverSession) MariaDB() bool         { return f.mariadb }
 
-// answer is what a statement gave.
-type answer struct {
+// result collects a statement's output.
+type result struct {
 	cols []wire.Column
 	rows []string
 	ok   wire.OK
 }
 
-func (a *answer) Columns(cols []wire.Column) error {
+func (a *result) Columns(cols []wire.Column) error {
 	a.cols = append([]wire.Column(nil), cols...)
 	return nil
 }
 
-// Row keeps a row as text, in which values that a case-insensitive collation takes for equal look alike.
-func (a *answer) Row(values [][]byte) error {
+// Row stores a row as text, normalized so that values that are equal under a case-insensitive collation match.
+func (a *result) Row(values [][]byte) error {
 	var s strings.Builder
 	for i, v := range values {
 		if i > 0 {
@@ -221,7 +220,7 @@ func (a *answer) Row(values [][]byte) error {
 	return nil
 }
 
-func (a *answer) RawRow(raw []byte) error {
+func (a *result) RawRow(raw []byte) error {
 	values, err := wire.ParseTextRow(raw, make([][]byte, len(a.cols)))
 	if err != nil {
 		return err
@@ -230,11 +229,11 @@ func (a *answer) RawRow(raw []byte) error {
 }
 
 // run plans and runs a statement in the keyspace shop.
-func (f *fleet) run(ctx context.Context, sql string) (*answer, *plan.Plan, error) {
+func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Plan, error) {
 	src := []byte(sql)
-	shape, slots, keep := parse.Fingerprint(src, f.mode, nil)
-	p := f.plans[shape]
-	if p == nil || !keep || !p.Fits(src, slots) {
+	fingerprint, slots, cacheable := parse.Fingerprint(src, f.mode, nil)
+	p := f.plans[fingerprint]
+	if p == nil || !cacheable || !p.MatchesGuards(src, slots) {
 		stmt, err := parse.Parse(src, f.mode)
 		if err != nil {
 			return nil, nil, err
@@ -243,23 +242,23 @@ func (f *fleet) run(ctx context.Context, sql string) (*answer, *plan.Plan, error
 		if err != nil {
 			return nil, nil, err
 		}
-		if keep && !p.NoCache {
-			f.plans[shape] = p
+		if cacheable && !p.NoCache {
+			f.plans[fingerprint] = p
 		}
 	}
-	a := &answer{}
+	a := &result{}
 	var err error
 	a.ok, err = exec.Run(ctx, p, exec.Input{Src: src, Slots: slots}, f, a)
 	return a, p, err
 }
 
 // oracle runs a statement on one connection.
-func oracle(ctx context.Context, c *client.Conn, sql string) (*answer, error) {
+func oracle(ctx context.Context, c *client.Conn, sql string) (*result, error) {
 	rows, err := c.Query(ctx, sql)
 	if err != nil {
 		return nil, err
 	}
-	a := &answer{cols: append([]wire.Column(nil), rows.Columns()...)}
+	a := &result{cols: append([]wire.Column(nil), rows.Columns()...)}
 	for rows.Next() {
 		if err := a.Row(rows.Values()); err != nil {
 			return nil, err

@@ -12,33 +12,33 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// openGroup merges the groups of the shards.
+// openGroup merges the partial groups from the shards.
 func (r *run) openGroup(ctx context.Context, g *plan.Group) (stream, error) {
 	return r.openGroupFor(ctx, g, nil)
 }
 
-// openGroupFor merges the groups of the shards, with what a Sort above needs.
+// openGroupFor is like openGroup but also fetches the sort keys for a parent Sort.
 func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key) (stream, error) {
-	in, err := r.openPlus(ctx, g.Input, order)
+	in, err := r.openWithEnumOrder(ctx, g.Input, order)
 	if err != nil {
 		return nil, err
 	}
 	keys, _, err := comparers(g.Keys, in.Columns(), true)
 	if err != nil {
-		return nil, closing(in, err)
+		return nil, closeWithError(in, err)
 	}
 	gr := &grouping{run: r, op: g, cols: exactColumns(g, in.Columns()), keys: keys, groups: map[string]*group{}}
 	for in.Next() {
-		if err := gr.take(in.Values()); err != nil {
-			return nil, closing(in, err)
+		if err := gr.addRow(in.Values()); err != nil {
+			return nil, closeWithError(in, err)
 		}
 	}
-	if err := closing(in, in.Err()); err != nil {
+	if err := closeWithError(in, in.Err()); err != nil {
 		return nil, err
 	}
-	b := &buffered{cols: gr.cols, ok: in.OK()}
+	b := &memoryStream{cols: gr.cols, ok: in.OK()}
 	if g.Scalar && len(gr.order) == 0 {
-		gr.empty()
+		gr.addEmptyGroup()
 	}
 	for _, x := range gr.order {
 		row, err := gr.finish(x)
@@ -50,7 +50,7 @@ func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key)
 	return b, nil
 }
 
-// exactColumns gives the columns of exact averages the digits that servers keep of a quotient: groups of nine.
+// exactColumns widens the scale of exact averages to the precision that servers use internally for a quotient: a multiple of nine digits.
 func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
 	if !slices.ContainsFunc(g.Aggs, func(a plan.Agg) bool { return a.Exact }) {
 		return cols
@@ -60,9 +60,9 @@ func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
 		if !a.Exact {
 			continue
 		}
-		c := &cols[index(a.Col, len(cols))]
+		c := &cols[columnIndex(a.Col, len(cols))]
 		if t := typeOf(c); t.Kind() != value.KindDecimal {
-			c.Decimals = 31 // a double shows all it has
+			c.Decimals = 31 // full precision for a double
 			continue
 		}
 		c.Decimals = min((c.Decimals+8)/9*9, 27)
@@ -70,8 +70,8 @@ func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
 	return cols
 }
 
-// openPlus opens a route whose sort keys may order enumerations.
-func (r *run) openPlus(ctx context.Context, op plan.Op, order []plan.Key) (stream, error) {
+// openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it runs the route again with numeric weights.
+func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (stream, error) {
 	route, ok := op.(*plan.Route)
 	if !ok {
 		return r.open(ctx, op)
@@ -80,17 +80,17 @@ func (r *run) openPlus(ctx context.Context, op plan.Op, order []plan.Key) (strea
 	if err != nil || len(order) == 0 {
 		return in, err
 	}
-	_, plus, err := comparers(order, in.Columns(), false)
+	_, numericKeys, err := comparers(order, in.Columns(), false)
 	if err != nil {
-		return nil, closing(in, err)
+		return nil, closeWithError(in, err)
 	}
-	if plus == 0 {
+	if numericKeys == 0 {
 		return in, nil
 	}
 	if err := in.Close(); err != nil {
 		return nil, err
 	}
-	return r.openRoute(ctx, route, plus)
+	return r.openRoute(ctx, route, numericKeys)
 }
 
 // grouping collects the groups of one statement.
@@ -104,38 +104,38 @@ type grouping struct {
 	buf    []byte
 }
 
-// group is one group: the first of its rows, and what its aggregates have gathered.
+// group holds a group's first row and the state of its aggregates.
 type group struct {
 	row  [][]byte
 	accs []accumulator
 }
 
-// accumulator gathers one aggregate of one group.
+// accumulator is the state of one aggregate in one group.
 type accumulator struct {
 	count    int64
 	bits     uint64
 	sum      *value.Sum
 	avg      *value.Avg
-	any      bool // a value that is not NULL was met
+	hasValue bool // a non-NULL value was seen
 	weight   []byte
 	best     []byte
 	distinct map[string]bool
 }
 
-// take adds a row of a shard to its group.
-func (g *grouping) take(row [][]byte) error {
-	g.buf = appendIdentity(g.buf[:0], row, g.keys)
+// addRow adds a shard's row to its group.
+func (g *grouping) addRow(row [][]byte) error {
+	g.buf = appendGroupKey(g.buf[:0], row, g.keys)
 	x := g.groups[string(g.buf)]
 	if x == nil {
-		kept, err := g.run.held.keep(row)
+		copied, err := g.run.mem.copyRow(row)
 		if err != nil {
 			return err
 		}
 		// An accumulator takes about 150 bytes.
-		if err := g.run.held.add(0, len(g.buf)+150*len(g.op.Aggs)); err != nil {
+		if err := g.run.mem.add(0, len(g.buf)+150*len(g.op.Aggs)); err != nil {
 			return err
 		}
-		x = &group{row: kept, accs: make([]accumulator, len(g.op.Aggs))}
+		x = &group{row: copied, accs: make([]accumulator, len(g.op.Aggs))}
 		g.groups[string(g.buf)] = x
 		g.order = append(g.order, x)
 	} else {
@@ -153,14 +153,14 @@ func (g *grouping) take(row [][]byte) error {
 	return nil
 }
 
-// empty is the one group of a statement without GROUP BY whose shards sent no row.
-func (g *grouping) empty() {
+// addEmptyGroup adds the single group of an aggregate query without GROUP BY when the shards returned no rows.
+func (g *grouping) addEmptyGroup() {
 	g.order = append(g.order, &group{row: make([][]byte, len(g.cols)), accs: make([]accumulator, len(g.op.Aggs))})
 }
 
-func (g *grouping) col(c plan.Column) int { return index(c, len(g.cols)) }
+func (g *grouping) col(c plan.Column) int { return columnIndex(c, len(g.cols)) }
 
-// add gives one row to an accumulator.
+// add adds one row to an accumulator.
 func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	v := row[g.col(a.Col)]
 	switch a.Kind {
@@ -180,7 +180,7 @@ func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	case plan.AggCount:
 		n, err := strconv.ParseInt(string(v), 10, 64)
 		if err != nil {
-			return errcode.Wrap(errcode.InternalFault, err, "a shard's count is no number")
+			return errcode.Wrap(errcode.InternalFault, err, "a shard returned a non-numeric count")
 		}
 		acc.count += n
 	case plan.AggSum:
@@ -191,7 +191,7 @@ func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	case plan.AggConcat:
 		return g.concat(acc, v)
 	case plan.AggMin, plan.AggMax:
-		return g.addExtreme(a, acc, row)
+		return g.addMinMax(a, acc, row)
 	case plan.AggBitAnd, plan.AggBitOr, plan.AggBitXor:
 		n, err := strconv.ParseUint(string(v), 10, 64)
 		if err != nil {
@@ -204,7 +204,7 @@ func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 
 func (acc *accumulator) addBits(kind plan.AggKind, n uint64) {
 	switch {
-	case !acc.any:
+	case !acc.hasValue:
 		acc.bits = n
 	case kind == plan.AggBitAnd:
 		acc.bits &= n
@@ -213,30 +213,30 @@ func (acc *accumulator) addBits(kind plan.AggKind, n uint64) {
 	default:
 		acc.bits ^= n
 	}
-	acc.any = true
+	acc.hasValue = true
 }
 
-// concat joins the texts of the shards.
+// concat appends a shard's GROUP_CONCAT result.
 func (g *grouping) concat(acc *accumulator, v []byte) error {
-	if acc.any {
+	if acc.hasValue {
 		acc.best = append(acc.best, ',')
 	} else {
 		acc.best = []byte{}
 	}
-	acc.any = true
+	acc.hasValue = true
 	acc.best = append(acc.best, v...)
-	return g.run.held.add(0, len(v)+1)
+	return g.run.mem.add(0, len(v)+1)
 }
 
-// addExtreme keeps the least or greatest value; among equals the first.
-func (g *grouping) addExtreme(a *plan.Agg, acc *accumulator, row [][]byte) error {
+// addMinMax keeps the minimum or maximum value. The first of equal values wins.
+func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	at := g.col(a.Col)
 	k := &keyCompare{typ: typeOf(&g.cols[at])}
 	v, w := row[at], row[at]
 	if k.typ.Kind() == value.KindJSON {
 		return errcode.New(errcode.AggregateScatter, "MIN() or MAX() of a JSON value")
 	}
-	if k.own = ownOrder(&g.cols[at]); k.own != nil {
+	if k.sortKey = customSortKey(&g.cols[at]); k.sortKey != nil {
 		k.raw = true
 	} else if kind := k.typ.Kind(); kind == value.KindString && a.Weight != plan.NoColumn {
 		w, k.raw = row[g.col(a.Weight)], true
@@ -244,18 +244,18 @@ func (g *grouping) addExtreme(a *plan.Agg, acc *accumulator, row [][]byte) error
 		k.raw = true
 	}
 	c := 0
-	if acc.any {
+	if acc.hasValue {
 		c = compareValues(w, acc.weight, k)
 	}
-	if acc.any && (a.Kind == plan.AggMin && c >= 0 || a.Kind == plan.AggMax && c <= 0) {
+	if acc.hasValue && (a.Kind == plan.AggMin && c >= 0 || a.Kind == plan.AggMax && c <= 0) {
 		return nil
 	}
-	acc.any = true
+	acc.hasValue = true
 	acc.best, acc.weight = bytes.Clone(v), bytes.Clone(w)
 	return nil
 }
 
-// addDistinct notes the arguments of an aggregate with DISTINCT.
+// addDistinct adds a row to a DISTINCT aggregate, unless its arguments were seen before.
 func (g *grouping) addDistinct(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	keys, _, err := comparers(a.Args, g.cols, true)
 	if err != nil {
@@ -266,14 +266,14 @@ func (g *grouping) addDistinct(a *plan.Agg, acc *accumulator, row [][]byte) erro
 			return nil
 		}
 	}
-	id := appendIdentity(nil, row, keys)
+	id := appendGroupKey(nil, row, keys)
 	if acc.distinct[string(id)] {
 		return nil
 	}
 	if acc.distinct == nil {
 		acc.distinct = map[string]bool{}
 	}
-	if err := g.run.held.add(1, len(id)+48); err != nil {
+	if err := g.run.mem.add(1, len(id)+48); err != nil {
 		return err
 	}
 	acc.distinct[string(id)] = true
@@ -284,7 +284,7 @@ func (g *grouping) addDistinct(a *plan.Agg, acc *accumulator, row [][]byte) erro
 	return g.sum(a, acc, row[g.col(a.Args[0].Col)])
 }
 
-// sum adds a value to a sum of the type of the aggregate's column.
+// sum adds v to the running sum, which has the type of the aggregate's column.
 func (g *grouping) sum(a *plan.Agg, acc *accumulator, v []byte) error {
 	if acc.sum == nil {
 		t := typeOf(&g.cols[g.col(a.Col)])
@@ -298,24 +298,24 @@ func (g *grouping) finish(x *group) ([][]byte, error) {
 	for i := range g.op.Aggs {
 		a, acc := &g.op.Aggs[i], &x.accs[i]
 		at := g.col(a.Col)
-		decimals, more := int(g.cols[at].Decimals), 0
+		decimals, guardDigits := int(g.cols[at].Decimals), 0
 		if a.Exact && decimals <= 27 {
-			more = 9 // to cut digits off, as servers do, and not to round
+			guardDigits = 9 // to truncate instead of rounding, as servers do
 		}
-		v, err := g.result(a, acc, decimals+more)
+		v, err := g.result(a, acc, decimals+guardDigits)
 		if err != nil {
 			return nil, err
 		}
-		v = v[:max(0, len(v)-more)]
+		v = v[:max(0, len(v)-guardDigits)]
 		x.row[at] = v
-		if w := g.weightOf(a); w >= 0 && acc.any {
+		if w := g.weightColumn(a); w >= 0 && acc.hasValue {
 			x.row[w] = acc.weight
 		}
 	}
 	return x.row, nil
 }
 
-// result is the value of an aggregate, nil for NULL.
+// result returns the value of an aggregate, or nil for NULL.
 func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []byte, err error) {
 	ok := true
 	switch a.Kind {
@@ -334,11 +334,11 @@ func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []by
 	case plan.AggAvgDistinct:
 		return g.averageDistinct(acc, a, decimals)
 	case plan.AggMin, plan.AggMax, plan.AggConcat:
-		if acc.any {
+		if acc.hasValue {
 			out = acc.best
 		}
 	case plan.AggBitAnd, plan.AggBitOr, plan.AggBitXor:
-		if !acc.any && a.Kind == plan.AggBitAnd {
+		if !acc.hasValue && a.Kind == plan.AggBitAnd {
 			acc.bits = ^uint64(0)
 		}
 		out = strconv.AppendUint(nil, acc.bits, 10)
@@ -354,7 +354,7 @@ func (g *grouping) averageDistinct(acc *accumulator, a *plan.Agg, decimals int) 
 	if acc.sum == nil {
 		return nil, nil
 	}
-	// All digits: the rounding is the average's.
+	// Keep full precision; only the average is rounded.
 	sum, ok, err := acc.sum.Append(nil, 31)
 	if err != nil || !ok {
 		return nil, err
@@ -371,8 +371,8 @@ func (g *grouping) averageDistinct(acc *accumulator, a *plan.Agg, decimals int) 
 	return out, err
 }
 
-// weightOf is the column that keeps the weight of an extreme, for a Sort by it; -1 when it has none.
-func (g *grouping) weightOf(a *plan.Agg) int {
+// weightColumn returns the column with the weight string of a MIN or MAX result, which a Sort uses, or -1 if there is none.
+func (g *grouping) weightColumn(a *plan.Agg) int {
 	if a.Weight == plan.NoColumn {
 		return -1
 	}

@@ -16,22 +16,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// inserting is the run of one Insert.
-type inserting struct {
+// inserter is the execution state of one Insert.
+type inserter struct {
 	run     *run
 	op      *plan.Insert
 	shards  []vschema.ShardInfo
 	columns []string
 
-	rows  [][]plan.InsertValue
-	first uint64 // the first value that a sequence gave; 0 for none
+	rows    [][]plan.InsertValue
+	firstID uint64 // firstID sequence value used; 0 if none
 
-	reserved int64 // of a bulk: the sequence's value for the next row that needs one
+	nextID int64 // next reserved sequence value of a bulk insert
 }
 
-// insert writes rows, each to its shard.
+// insert routes each row to its shard and inserts it.
 func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (wire.OK, error) {
-	n := &inserting{run: r, op: op, columns: op.Columns, rows: slices.Clone(op.Rows)}
+	n := &inserter{run: r, op: op, columns: op.Columns, rows: slices.Clone(op.Rows)}
 	var err error
 	if n.shards, err = r.s.Shards(op.Table.Keyspace.Name); err != nil {
 		return wire.OK{}, err
@@ -61,18 +61,17 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (wire.OK, 
 	if err != nil {
 		return wire.OK{}, err
 	}
-	if n.generated(ok) {
-		r.s.SetInsertID(n.first)
-		ok.InsertID = n.first
+	if n.usesGeneratedID(ok) {
+		r.s.SetInsertID(n.firstID)
+		ok.InsertID = n.firstID
 	}
 	return ok, nil
 }
 
-// generated reports whether the first value of the sequence is the statement's insert id. It is not when the one row that it
-// was for is there already: then the id is what the server says, with LAST_INSERT_ID(id), or none.
-func (n *inserting) generated(ok wire.OK) bool {
+// usesGeneratedID reports whether the first sequence value is the statement's insert ID. It is not if the statement's only row already exists. The insert ID is then the one that the server reports through LAST_INSERT_ID(id), if any.
+func (n *inserter) usesGeneratedID(ok wire.OK) bool {
 	switch {
-	case n.first == 0 || n.op.Bulk == nil && len(n.rows) == 1 && ok.InsertID != 0:
+	case n.firstID == 0 || n.op.Bulk == nil && len(n.rows) == 1 && ok.InsertID != 0:
 		return false
 	case !n.op.Ignore && !n.op.Upsert || n.op.Bulk != nil:
 		return true
@@ -80,15 +79,15 @@ func (n *inserting) generated(ok wire.OK) bool {
 	return ok.Affected == 1 || ok.Affected > 0 && len(n.rows) > 1
 }
 
-// send completes the rows at hand and writes them.
-func (n *inserting) send(ctx context.Context, sink Sink) (wire.OK, error) {
-	if err := n.compute(ctx); err != nil {
+// send fills in the computed and generated values of the current rows and writes them.
+func (n *inserter) send(ctx context.Context, sink Sink) (wire.OK, error) {
+	if err := n.evalVindexExprs(ctx); err != nil {
 		return wire.OK{}, err
 	}
-	if err := n.fill(ctx); err != nil {
+	if err := n.fillSequenceValues(ctx); err != nil {
 		return wire.OK{}, err
 	}
-	ids, err := n.place(ctx)
+	ids, err := n.keyspaceIDs(ctx)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -96,13 +95,12 @@ func (n *inserting) send(ctx context.Context, sink Sink) (wire.OK, error) {
 }
 
 // needsColumns reports whether the position of a column in the rows matters.
-func (n *inserting) needsColumns() bool {
+func (n *inserter) needsColumns() bool {
 	return n.op.Table.Keyspace.Sharded && len(n.op.Table.ColumnVindexes) > 0 || n.op.Table.AutoIncrement != nil
 }
 
-// readColumns asks a shard for the table's columns, because the statement does not name them. They are not kept: a
-// list that a schema change made wrong would send rows to the wrong shards.
-func (n *inserting) readColumns(ctx context.Context) ([]string, error) {
+// readColumns fetches the table's columns from a shard, for a statement without a column list. The result is not cached, because a stale list after DDL would route rows to the wrong shards.
+func (n *inserter) readColumns(ctx context.Context) ([]string, error) {
 	t := n.op.Table
 	sql := []byte("SELECT column_name FROM information_schema.columns WHERE table_schema = ")
 	sql = value.AppendString(sql, t.Keyspace.Name, n.run.s.Mode().NoBackslashEscapes)
@@ -110,7 +108,7 @@ func (n *inserting) readColumns(ctx context.Context) ([]string, error) {
 	sql = value.AppendString(sql, t.Name, n.run.s.Mode().NoBackslashEscapes)
 	sql = append(sql, " AND extra NOT LIKE '%INVISIBLE%' ORDER BY ordinal_position"...)
 	var out []string
-	err := n.run.each(ctx, ShardRef{t.Keyspace.Name, n.shards[0].Name}, sql, func(row [][]byte) error {
+	err := n.run.forEachRow(ctx, ShardRef{t.Keyspace.Name, n.shards[0].Name}, sql, func(row [][]byte) error {
 		out = append(out, string(row[0]))
 		return nil
 	})
@@ -120,19 +118,19 @@ func (n *inserting) readColumns(ctx context.Context) ([]string, error) {
 	return out, err
 }
 
-// rowsOnly collects the rows of a query as values of an INSERT.
-type rowsOnly struct {
-	n    *inserting
+// insertSelectSink collects the rows of a query as INSERT values.
+type insertSelectSink struct {
+	n    *inserter
 	cols []wire.Column
 	rows [][]plan.InsertValue
 }
 
-func (s *rowsOnly) Columns(cols []wire.Column) error {
+func (s *insertSelectSink) Columns(cols []wire.Column) error {
 	s.cols = append([]wire.Column(nil), cols...)
 	return nil
 }
 
-func (s *rowsOnly) RawRow(raw []byte) error {
+func (s *insertSelectSink) RawRow(raw []byte) error {
 	values, err := wire.ParseTextRow(raw, make([][]byte, len(s.cols)))
 	if err != nil {
 		return err
@@ -140,28 +138,28 @@ func (s *rowsOnly) RawRow(raw []byte) error {
 	return s.Row(values)
 }
 
-func (s *rowsOnly) Row(values [][]byte) error {
-	kept, err := s.n.run.held.keep(values)
+func (s *insertSelectSink) Row(values [][]byte) error {
+	copied, err := s.n.run.mem.copyRow(values)
 	if err != nil {
 		return errcode.New(errcode.WriteRowLimit, s.n.run.s.Limits().MaxRows)
 	}
-	row := make([]plan.InsertValue, len(kept))
-	for i := range kept {
-		row[i] = s.n.run.constant(columnValue(&s.cols[i], kept[i]))
+	row := make([]plan.InsertValue, len(copied))
+	for i := range copied {
+		row[i] = s.n.run.constant(columnValue(&s.cols[i], copied[i]))
 	}
 	s.rows = append(s.rows, row)
 	return nil
 }
 
-// constant is a value of a row that is known by now.
+// constant converts an evaluated value into an INSERT value.
 func (r *run) constant(v vindex.Value) plan.InsertValue {
 	return plan.InsertValue{Text: plan.FixedText(string(r.literal(nil, v))), Value: plan.ConstRef(v), Known: true}
 }
 
 // selectRows runs the SELECT of INSERT .. SELECT.
-func (n *inserting) selectRows(ctx context.Context) ([][]plan.InsertValue, error) {
-	sink := &rowsOnly{n: n}
-	if _, err := n.run.root(ctx, n.op.Select, sink); err != nil {
+func (n *inserter) selectRows(ctx context.Context) ([][]plan.InsertValue, error) {
+	sink := &insertSelectSink{n: n}
+	if _, err := n.run.execRoot(ctx, n.op.Select, sink); err != nil {
 		return nil, err
 	}
 	if len(n.columns) > 0 && len(sink.cols) != len(n.columns) {
@@ -170,7 +168,7 @@ func (n *inserting) selectRows(ctx context.Context) ([][]plan.InsertValue, error
 	return sink.rows, nil
 }
 
-func (n *inserting) column(name string) int {
+func (n *inserter) column(name string) int {
 	for i, c := range n.columns {
 		if strings.EqualFold(c, name) {
 			return i
@@ -179,8 +177,8 @@ func (n *inserting) column(name string) int {
 	return -1
 }
 
-// fill gives values of the sequence to rows that have none of their own.
-func (n *inserting) fill(ctx context.Context) error {
+// fillSequenceValues assigns sequence values to rows without an explicit value.
+func (n *inserter) fillSequenceValues(ctx context.Context) error {
 	auto := n.op.Table.AutoIncrement
 	if auto == nil {
 		return nil
@@ -203,7 +201,7 @@ func (n *inserting) fill(ctx context.Context) error {
 		if at >= len(row) {
 			return errcode.New(errcode.ColumnCount, i+1)
 		}
-		needs, err := n.generates(row[at])
+		needs, err := n.needsSequenceValue(row[at])
 		if err != nil {
 			return err
 		}
@@ -214,15 +212,15 @@ func (n *inserting) fill(ctx context.Context) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	next := n.reserved
+	next := n.nextID
 	if n.op.Bulk == nil {
 		var err error
 		if next, err = n.run.s.Sequence(ctx, auto.Sequence, int64(len(missing))); err != nil {
 			return err
 		}
 	}
-	if n.first == 0 {
-		n.first = uint64(next)
+	if n.firstID == 0 {
+		n.firstID = uint64(next)
 	}
 	for _, i := range missing {
 		text := strconv.FormatInt(next, 10)
@@ -231,12 +229,12 @@ func (n *inserting) fill(ctx context.Context) error {
 		n.rows[i] = row
 		next++
 	}
-	n.reserved = next
+	n.nextID = next
 	return nil
 }
 
-// generates reports whether a value asks for a generated one: DEFAULT, NULL and 0 do.
-func (n *inserting) generates(v plan.InsertValue) (bool, error) {
+// needsSequenceValue reports whether v is DEFAULT, NULL or 0, which request a generated value.
+func (n *inserter) needsSequenceValue(v plan.InsertValue) (bool, error) {
 	if v.Default {
 		return true, nil
 	}
@@ -251,7 +249,7 @@ func (n *inserting) generates(v plan.InsertValue) (bool, error) {
 }
 
 // value resolves a column of a row for a vindex.
-func (n *inserting) value(row int, column string) (vindex.Value, error) {
+func (n *inserter) value(row int, column string) (vindex.Value, error) {
 	at := n.column(column)
 	if at < 0 {
 		return vindex.Value{}, errcode.New(errcode.VindexColumnMissing, column, n.op.Table.Name)
@@ -269,8 +267,8 @@ func (n *inserting) value(row int, column string) (vindex.Value, error) {
 	return v.Value.Resolve(n.run.in.Src, n.run.in.Slots, n.run.in.Params)
 }
 
-// place finds the keyspace id of each row.
-func (n *inserting) place(ctx context.Context) ([][]byte, error) {
+// keyspaceIDs returns the keyspace ID of each row.
+func (n *inserter) keyspaceIDs(ctx context.Context) ([][]byte, error) {
 	t := n.op.Table
 	ids := make([][]byte, len(n.rows))
 	if !t.Keyspace.Sharded || t.Pinned != nil {
@@ -287,7 +285,7 @@ func (n *inserting) place(ctx context.Context) ([][]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			groups[i] = append(groups[i], n.kept(p.Vindex, c, v))
+			groups[i] = append(groups[i], n.storedValue(p.Vindex, c, v))
 		}
 	}
 	dests, err := n.run.mapValues(ctx, p.Vindex, p.Lookup, groups, true)
@@ -296,7 +294,7 @@ func (n *inserting) place(ctx context.Context) ([][]byte, error) {
 	}
 	for i, list := range dests {
 		if len(list) != 1 || list[0].Kind != vindex.DestID {
-			d, err := n.placeStored(groups[i])
+			d, err := n.mapStoredValue(groups[i])
 			if err != nil {
 				return nil, err
 			}
@@ -304,30 +302,30 @@ func (n *inserting) place(ctx context.Context) ([][]byte, error) {
 		}
 		ids[i] = append([]byte{}, list[0].ID...)
 	}
-	return ids, n.check(ctx, ids)
+	return ids, n.verifySecondaryVindexes(ctx, ids)
 }
 
-// placeStored finds the place of a row whose value has none as it is written, by what an integer column keeps of it.
-func (n *inserting) placeStored(values []vindex.Value) (vindex.Dest, error) {
+// mapStoredValue handles a value that the primary vindex cannot map as written. It maps the value that an integer column would store instead.
+func (n *inserter) mapStoredValue(values []vindex.Value) (vindex.Dest, error) {
 	p := n.op.Table.ColumnVindexes[0]
 	if values[0].Kind == vindex.Null {
 		return vindex.Dest{}, errcode.New(errcode.VindexColumnNull, p.Columns[0])
 	}
 	d, err := mapFunctional(p.Vindex, values)
-	if kept, ok := asStored(values[0]); ok && len(values) == 1 && d.Kind != vindex.DestID {
-		d, err = mapFunctional(p.Vindex, []vindex.Value{kept})
+	if stored, ok := toStoredInteger(values[0]); ok && len(values) == 1 && d.Kind != vindex.DestID {
+		d, err = mapFunctional(p.Vindex, []vindex.Value{stored})
 	}
 	switch {
 	case err != nil && !p.Vindex.NeedsLookup():
-		return d, errcode.Wrap(errcode.VindexValue, err, quoted(values), p.Name)
+		return d, errcode.Wrap(errcode.VindexValue, err, formatValues(values), p.Name)
 	case d.Kind != vindex.DestID:
-		return d, errcode.New(errcode.NoShardForValue, n.op.Table.Name, quoted(values), p.Columns[0])
+		return d, errcode.New(errcode.NoShardForValue, n.op.Table.Name, formatValues(values), p.Columns[0])
 	}
 	return d, nil
 }
 
-// check makes sure that other functional vindexes agree with the primary about each row.
-func (n *inserting) check(_ context.Context, ids [][]byte) error {
+// verifySecondaryVindexes checks that the other functional vindexes map each row to the same keyspace ID as the primary vindex.
+func (n *inserter) verifySecondaryVindexes(_ context.Context, ids [][]byte) error {
 	for _, cv := range n.op.Table.ColumnVindexes[1:] {
 		if cv.Vindex.NeedsLookup() || !cv.Vindex.Unique() || cv.Owned {
 			continue
@@ -339,11 +337,11 @@ func (n *inserting) check(_ context.Context, ids [][]byte) error {
 				if err != nil {
 					return err
 				}
-				vs = append(vs, n.kept(cv.Vindex, c, v))
+				vs = append(vs, n.storedValue(cv.Vindex, c, v))
 			}
 			d, err := mapFunctional(cv.Vindex, vs)
 			if err != nil || d.Kind != vindex.DestID || string(d.ID) != string(ids[i]) {
-				return errcode.New(errcode.VindexValue, quoted(vs), cv.Name)
+				return errcode.New(errcode.VindexValue, formatValues(vs), cv.Name)
 			}
 		}
 	}
@@ -351,7 +349,7 @@ func (n *inserting) check(_ context.Context, ids [][]byte) error {
 }
 
 // write sends the rows and their lookup rows.
-func (n *inserting) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK, error) {
+func (n *inserter) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK, error) {
 	byShard := make([][]int, len(n.shards))
 	used := 0
 	for i, id := range ids {
@@ -369,14 +367,14 @@ func (n *inserting) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK
 	targets := make([]target, 0, used)
 	for at, rows := range byShard {
 		if len(rows) > 0 {
-			targets = append(targets, target{shard: ShardRef{n.op.Table.Keyspace.Name, n.shards[at].Name}, sql: n.text(rows)})
+			targets = append(targets, target{shard: ShardRef{n.op.Table.Keyspace.Name, n.shards[at].Name}, sql: n.buildSQL(rows)})
 		}
 	}
 	owned := n.op.Table.Owned()
 	var oks []wire.OK
-	var back *returned
+	var returning *returningSink
 	if n.op.Returning {
-		back = &returned{held: &n.run.held}
+		returning = &returningSink{mem: &n.run.mem}
 	}
 	err := n.run.atomic(ctx, n.op.Bulk == nil && (len(targets) > 1 || len(owned) > 0), func() (err error) {
 		for _, cv := range owned {
@@ -384,15 +382,15 @@ func (n *inserting) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK
 				return err
 			}
 		}
-		if back != nil {
-			oks, err = back.collect(ctx, n.run, targets)
+		if returning != nil {
+			oks, err = returning.collect(ctx, n.run, targets)
 		} else {
 			oks, err = n.run.execAll(ctx, targets, nil)
 		}
 		return err
 	})
-	if err == nil && back != nil {
-		err = back.send(byShard, sink)
+	if err == nil && returning != nil {
+		err = returning.send(byShard, sink)
 	}
 	if err != nil {
 		return wire.OK{}, err
@@ -402,9 +400,8 @@ func (n *inserting) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK
 	return ok, nil
 }
 
-// info is the text that a server sends after an INSERT of several rows. Shards that got one row send none: theirs is
-// told from the rows that they say were affected.
-func (n *inserting) info(oks []wire.OK, byShard [][]int) string {
+// info builds the info string that a server returns for a multi-row INSERT. A shard that received one row returns none, so its counts are derived from the affected rows.
+func (n *inserter) info(oks []wire.OK, byShard [][]int) string {
 	if len(n.rows) < 2 && n.op.Select == nil && n.op.Bulk == nil {
 		return ""
 	}
@@ -431,7 +428,7 @@ func (n *inserting) info(oks []wire.OK, byShard [][]int) string {
 }
 
 // insertLookups writes the lookup rows of an owned vindex.
-func (n *inserting) insertLookups(ctx context.Context, cv *vschema.ColumnVindex, ids [][]byte) error {
+func (n *inserter) insertLookups(ctx context.Context, cv *vschema.ColumnVindex, ids [][]byte) error {
 	lk, ok := cv.Vindex.(vindex.Lookup)
 	if !ok {
 		return nil
@@ -451,7 +448,7 @@ func (n *inserting) insertLookups(ctx context.Context, cv *vschema.ColumnVindex,
 		}
 		rows = append(rows, row)
 	}
-	err := (&lookupChange{run: n.run, lk: lk, table: cv.Lookup}).insert(ctx, rows)
+	err := (&lookupWriter{run: n.run, lk: lk, table: cv.Lookup}).insert(ctx, rows)
 	var my *wire.MySQLError
 	if errors.As(err, &my) && my.Errno == errDuplicate {
 		return errcode.New(errcode.CrossShardDuplicate, duplicateValue(my.Message), cv.Name)
@@ -462,7 +459,7 @@ func (n *inserting) insertLookups(ctx context.Context, cv *vschema.ColumnVindex,
 // errDuplicate is MySQL's number for a duplicate key.
 const errDuplicate = 1062
 
-// duplicateValue takes the value out of "Duplicate entry 'x' for key 'y'".
+// duplicateValue extracts the value from "Duplicate entry 'x' for key 'y'".
 func duplicateValue(message string) string {
 	_, rest, ok := strings.Cut(message, "'")
 	if !ok {
@@ -474,9 +471,9 @@ func duplicateValue(message string) string {
 	return rest
 }
 
-// text is the INSERT of some of the rows.
-func (n *inserting) text(rows []int) []byte {
-	fill := plan.Filling{Src: n.run.in.Src, Slots: n.run.in.Slots}
+// buildSQL returns the INSERT statement for the rows with the given indexes.
+func (n *inserter) buildSQL(rows []int) []byte {
+	fill := plan.Bindings{Src: n.run.in.Src, Slots: n.run.in.Slots}
 	out := append(n.op.Head.Fill(nil, fill), " ("...)
 	if len(n.columns) == 0 {
 		out = out[:len(out)-2]

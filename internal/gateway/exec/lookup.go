@@ -12,24 +12,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// lookupBatch is how many values one statement to a lookup table carries.
+// lookupBatch is the maximum number of values in one statement on a lookup table.
 const lookupBatch = 500
 
-// readLookup reads the keyspace ids of values from a lookup table into out. With lock the lookup rows stay as they are until
-// the transaction ends: the rows that they lead to are about to be locked or changed, and what the transaction has read before may be old. Tables that are written outside of the
-// transaction are read without, or a later write of the same transaction would wait for it.
+// readLookup reads the keyspace IDs for the values from a lookup table into out.
+//
+// If lock is set, it locks the lookup rows until the transaction ends. The rows they point to are about to be locked or changed, and the transaction's snapshot may be stale. Autocommit lookup tables are never locked, because the session's own later writes to them would block on the lock.
 func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.Table, groups [][]vindex.Value, lock bool, out [][]vindex.Dest) error {
 	t := lk.Table()
 	lock = lock && !t.Autocommit && r.s.InTransaction()
-	type place struct{ groups []int }
-	wanted := map[string]*place{}
+	type entry struct{ groups []int }
+	wanted := map[string]*entry{}
 	byShard := map[ShardRef][]vindex.Value{}
 	for i, g := range groups {
 		if g[0].Kind == vindex.Null {
 			continue
 		}
 		from, err := t.FromValue(g[0])
-		if err != nil { // a value that the table can't hold, but that servers may convert to one of it
+		if err != nil { // invalid for the table, but a server may coerce it: scatter
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
 			continue
 		}
@@ -37,7 +37,7 @@ func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.T
 			p.groups = append(p.groups, i)
 			continue
 		}
-		wanted[string(from.Raw)] = &place{groups: []int{i}}
+		wanted[string(from.Raw)] = &entry{groups: []int{i}}
 		shards, err := r.lookupShards(table, from)
 		if err != nil {
 			return err
@@ -51,11 +51,11 @@ func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.T
 		for len(values) > 0 {
 			n := min(len(values), lookupBatch)
 			sql := r.bind(t.SelectSQL(n, lock), values[:n])
-			err := r.eachOf(ctx, shard, Query{SQL: sql, Lock: lock}, func(row [][]byte) error {
+			err := r.forEachQueryRow(ctx, shard, Query{SQL: sql, Lock: lock}, func(row [][]byte) error {
 				p := wanted[string(row[0])]
 				if p == nil {
-					// The server's idea of equality is wider than the bytes': any of the values may be meant.
-					p = &place{}
+					// The server matched a value that is not byte-equal to any requested one, so the row may belong to any of them.
+					p = &entry{}
 					for _, other := range wanted {
 						p.groups = append(p.groups, other.groups...)
 					}
@@ -63,7 +63,7 @@ func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.T
 				}
 				id, err := t.DecodeID(vindex.Value{Kind: vindex.Binary, Raw: append([]byte{}, row[1]...)})
 				if err != nil {
-					return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "a row cannot be read")
+					return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "cannot decode a row")
 				}
 				for _, i := range p.groups {
 					out[i] = append(out[i], vindex.Dest{Kind: vindex.DestID, ID: id})
@@ -71,7 +71,7 @@ func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.T
 				return nil
 			})
 			if err != nil {
-				return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "it cannot be read")
+				return errcode.Wrap(errcode.LookupTable, err, lk.Name(), "cannot read the table")
 			}
 			values = values[n:]
 		}
@@ -93,7 +93,7 @@ func sortedShards[V any](m map[ShardRef]V) []ShardRef {
 	return out
 }
 
-// lookupShards returns where the rows of a value of the first column of a lookup table are.
+// lookupShards returns the shards of a lookup table that store the given value of its first column.
 func (r *run) lookupShards(table *vschema.Table, from vindex.Value) ([]ShardRef, error) {
 	shards, err := r.s.Shards(table.Keyspace.Name)
 	if err != nil {
@@ -103,9 +103,9 @@ func (r *run) lookupShards(table *vschema.Table, from vindex.Value) ([]ShardRef,
 	if p := table.Primary(); table.Keyspace.Sharded && p != nil {
 		d, err := mapFunctional(p.Vindex, []vindex.Value{from})
 		if err != nil {
-			return nil, errcode.Wrap(errcode.VindexValue, err, quoted([]vindex.Value{from}), p.Name)
+			return nil, errcode.Wrap(errcode.VindexValue, err, formatValues([]vindex.Value{from}), p.Name)
 		}
-		if at, err = within(shards, d, table.Keyspace.Name); err != nil {
+		if at, err = shardsForDest(shards, d, table.Keyspace.Name); err != nil {
 			return nil, err
 		}
 	} else if len(shards) > 0 {
@@ -118,25 +118,25 @@ func (r *run) lookupShards(table *vschema.Table, from vindex.Value) ([]ShardRef,
 	return out, nil
 }
 
-// each runs a statement on one shard and calls f for its rows.
-func (r *run) each(ctx context.Context, shard ShardRef, sql []byte, f func(row [][]byte) error) error {
-	return r.eachOf(ctx, shard, Query{SQL: sql}, f)
+// forEachRow runs a statement on one shard and calls f for its rows.
+func (r *run) forEachRow(ctx context.Context, shard ShardRef, sql []byte, f func(row [][]byte) error) error {
+	return r.forEachQueryRow(ctx, shard, Query{SQL: sql}, f)
 }
 
-func (r *run) eachOf(ctx context.Context, shard ShardRef, q Query, f func(row [][]byte) error) error {
+func (r *run) forEachQueryRow(ctx context.Context, shard ShardRef, q Query, f func(row [][]byte) error) error {
 	rows, err := r.s.Query(ctx, shard, q)
 	if err != nil {
 		return err
 	}
 	for rows.Next() {
 		if err := f(rows.Values()); err != nil {
-			return closing(rows, err)
+			return closeWithError(rows, err)
 		}
 	}
-	return closing(rows, rows.Err())
+	return closeWithError(rows, rows.Err())
 }
 
-// bind puts values in the places of the question marks of a statement that has no other ones.
+// bind replaces the question marks in sql with values. Every question mark in sql must be a placeholder.
 func (r *run) bind(sql string, values []vindex.Value) []byte {
 	out := make([]byte, 0, len(sql)+16*len(values))
 	for _, part := range strings.SplitAfter(sql, "?") {
@@ -170,16 +170,15 @@ type lookupRow struct {
 	id     []byte
 }
 
-// lookupChange writes rows of one lookup table.
-type lookupChange struct {
+// lookupWriter writes rows of one lookup table.
+type lookupWriter struct {
 	run   *run
 	lk    vindex.Lookup
 	table *vschema.Table
 }
 
-// params are the parameters of a row in the statements of the lookup table; ok is false when the row has no lookup
-// row, because a value is NULL and such are ignored.
-func (c *lookupChange) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
+// params returns the statement parameters for a lookup row. ok is false if no lookup row is needed because a value is NULL and NULLs are ignored.
+func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
 	t := c.lk.Table()
 	for _, v := range row.values {
 		if v.Kind == vindex.Null {
@@ -190,7 +189,7 @@ func (c *lookupChange) params(row lookupRow) (params []vindex.Value, ok bool, er
 		}
 		from, err := t.FromValue(v)
 		if err != nil {
-			return nil, false, errcode.Wrap(errcode.VindexValue, err, quoted(row.values), c.lk.Name())
+			return nil, false, errcode.Wrap(errcode.VindexValue, err, formatValues(row.values), c.lk.Name())
 		}
 		params = append(params, from)
 	}
@@ -201,19 +200,18 @@ func (c *lookupChange) params(row lookupRow) (params []vindex.Value, ok bool, er
 	return append(params, to), true, nil
 }
 
-// insert writes new lookup rows, sorted by value so that two transactions lock in one order.
-func (c *lookupChange) insert(ctx context.Context, rows []lookupRow) error {
-	// Its rows stay when the statement fails, and would be taken for another's when it is tried again. They are remembered one by one, because by then the shards of the table,
-	// and so the statements that write it, may be others.
-	stay := c.lk.Table().Autocommit && c.lk.Table().Unique
+// insert writes new lookup rows, sorted by value so that concurrent transactions lock them in the same order.
+func (c *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
+	// Autocommitted lookup rows survive a failed statement and would cause duplicate key errors on retry. They are memoized per row, because the lookup table may be resharded before the retry, which changes the batches.
+	memoize := c.lk.Table().Autocommit && c.lk.Table().Unique
 	byShard := map[ShardRef][][]vindex.Value{}
 	for _, row := range rows {
 		params, ok, err := c.params(row)
 		if err != nil {
 			return err
 		}
-		if ok && stay {
-			_, written := c.run.s.Recall(c.rowText(params))
+		if ok && memoize {
+			_, written := c.run.s.Memoized(c.memoKey(params))
 			ok = !written
 		}
 		if !ok {
@@ -224,7 +222,7 @@ func (c *lookupChange) insert(ctx context.Context, rows []lookupRow) error {
 			return err
 		}
 		if len(shards) != 1 {
-			return errcode.New(errcode.LookupTable, c.lk.Name(), "a value belongs to no shard of it")
+			return errcode.New(errcode.LookupTable, c.lk.Name(), "a value does not map to exactly one shard")
 		}
 		byShard[shards[0]] = append(byShard[shards[0]], params)
 	}
@@ -240,8 +238,8 @@ func (c *lookupChange) insert(ctx context.Context, rows []lookupRow) error {
 			if err := c.exec(ctx, shard, c.lk.Table().InsertSQL(n, false), flat); err != nil {
 				return err
 			}
-			for i := 0; stay && i < n; i++ {
-				c.run.s.Remember(c.rowText(list[i]), nil)
+			for i := 0; memoize && i < n; i++ {
+				c.run.s.Memoize(c.memoKey(list[i]), nil)
 			}
 			list = list[n:]
 		}
@@ -249,8 +247,8 @@ func (c *lookupChange) insert(ctx context.Context, rows []lookupRow) error {
 	return nil
 }
 
-// rowText tells a lookup row from all others.
-func (c *lookupChange) rowText(params []vindex.Value) string {
+// memoKey returns a string that uniquely identifies a lookup row.
+func (c *lookupWriter) memoKey(params []vindex.Value) string {
 	out := []byte(c.table.String())
 	for _, p := range params {
 		out = c.run.literal(append(out, ' '), p)
@@ -258,10 +256,10 @@ func (c *lookupChange) rowText(params []vindex.Value) string {
 	return string(out)
 }
 
-// delete removes the lookup rows of rows that go.
-func (c *lookupChange) delete(ctx context.Context, rows []lookupRow) error {
+// delete removes the lookup rows of deleted or changed rows.
+func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 	if c.lk.Table().Autocommit {
-		return nil // its rows are never deleted; those left over are harmless
+		return nil // autocommit lookup rows are never deleted; orphans are harmless
 	}
 	for _, row := range rows {
 		params, ok, err := c.params(row)
@@ -284,13 +282,13 @@ func (c *lookupChange) delete(ctx context.Context, rows []lookupRow) error {
 	return nil
 }
 
-// exec runs one write on the lookup table, in the transaction unless the vindex says otherwise.
-func (c *lookupChange) exec(ctx context.Context, shard ShardRef, sql string, params []vindex.Value) error {
-	ask := c.run.s.Query
+// exec runs one write on the lookup table. It uses the transaction unless the vindex has autocommit set.
+func (c *lookupWriter) exec(ctx context.Context, shard ShardRef, sql string, params []vindex.Value) error {
+	query := c.run.s.Query
 	if c.lk.Table().Autocommit {
-		ask = c.run.s.Autonomous
+		query = c.run.s.Autonomous
 	}
-	rows, err := ask(ctx, shard, Query{SQL: c.run.bind(sql, params), Write: true})
+	rows, err := query(ctx, shard, Query{SQL: c.run.bind(sql, params), Write: true})
 	if err != nil {
 		return err
 	}

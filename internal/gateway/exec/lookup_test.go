@@ -12,21 +12,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 )
 
-// lookups checks sequences and the rows of lookup tables of customer.
-func lookups(t *testing.T, f *fleet) {
+// lookups checks the sequence and lookup vindexes of table customer.
+func lookups(t *testing.T, f *serverSession) {
 	main := f.conns[exec.ShardRef{Keyspace: "main", Shard: "0"}]
-	want := func(place string, rows ...string) {
+	want := func(query string, rows ...string) {
 		t.Helper()
-		got, err := oracle(t.Context(), main, place)
+		got, err := oracle(t.Context(), main, query)
 		if err != nil {
-			t.Fatalf("%s: %v", place, err)
+			t.Fatalf("%s: %v", query, err)
 		}
 		slices.Sort(got.rows)
 		if d := cmp.Diff(rows, got.rows); d != "" {
-			t.Errorf("%s (-want +got)\n%s", place, d)
+			t.Errorf("%s (-want +got)\n%s", query, d)
 		}
 	}
-	run := func(sql string) *answer {
+	run := func(sql string) *result {
 		t.Helper()
 		a, _, err := f.run(t.Context(), sql)
 		if err != nil {
@@ -42,7 +42,7 @@ func lookups(t *testing.T, f *fleet) {
 	}
 	want("SELECT email FROM email_idx", "a@x", "b@x", "c@x", "d@x")
 	if a := run("INSERT INTO customer SET id = NULL, email = 'f@x', name = 'flo'"); a.ok.InsertID != 5 {
-		t.Errorf("the id by a kept plan is %d, want 5", a.ok.InsertID)
+		t.Errorf("id generated with a cached plan is %d, want 5", a.ok.InsertID)
 	}
 	run("DELETE FROM customer WHERE id = 5")
 	want("SELECT name, id FROM name_idx", "ann|1", "ann|3", "bob|2", "dan|4")
@@ -85,7 +85,7 @@ func lookups(t *testing.T, f *fleet) {
 		f.last = nil
 		run(c.sql)
 		if len(f.last) != 2 || strings.HasSuffix(f.last[0], "for update") != c.lock {
-			t.Errorf("%s asks %q; want the lookup row locked: %v", c.sql, f.last, c.lock)
+			t.Errorf("%s ran %q; want the lookup row locked: %v", c.sql, f.last, c.lock)
 		}
 	}
 

@@ -9,11 +9,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// merged is the rows of several shards, each ordered, as one ordered stream. It implements heap.Interface over the
-// shards that have rows left.
-type merged struct {
-	rows   []Rows // all of them
-	heads  []Rows // those with a current row, as a heap
+// mergeStream merges the sorted results of several shards into one sorted stream. It implements heap.Interface over the shards that have rows left.
+type mergeStream struct {
+	rows   []Rows // all shard results
+	heads  []Rows // heap of the results that have a current row
 	keys   []keyCompare
 	begun  bool
 	ok     wire.OK
@@ -21,11 +20,11 @@ type merged struct {
 	closed bool
 }
 
-// openMerge asks all shards and prepares the merge.
+// openMerge queries all shards and prepares the merge.
 func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
-	var plus uint64
+	var numericKeys uint64
 	for {
-		targets, err := r.targets(ctx, m.Input, plus)
+		targets, err := r.targets(ctx, m.Input, numericKeys)
 		if err != nil {
 			return nil, err
 		}
@@ -34,8 +33,8 @@ func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
 			return nil, err
 		}
 		keys, need, err := comparers(m.Keys, rows[0].Columns(), false)
-		if err == nil && need == plus {
-			return &merged{rows: rows, keys: keys}, nil
+		if err == nil && need == numericKeys {
+			return &mergeStream{rows: rows, keys: keys}, nil
 		}
 		if cerr := closeAll(rows); err == nil {
 			err = cerr
@@ -43,14 +42,14 @@ func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
 		if err != nil {
 			return nil, err
 		}
-		plus = need
+		numericKeys = need
 	}
 }
 
-func (m *merged) Columns() []wire.Column { return m.rows[0].Columns() }
+func (m *mergeStream) Columns() []wire.Column { return m.rows[0].Columns() }
 
-// Next goes to the least row of all shards.
-func (m *merged) Next() bool {
+// Next advances to the smallest row across all shards.
+func (m *mergeStream) Next() bool {
 	if m.err != nil {
 		return false
 	}
@@ -81,13 +80,13 @@ func (m *merged) Next() bool {
 	return len(m.heads) > 0
 }
 
-func (m *merged) Raw() []byte      { return m.heads[0].Raw() }
-func (m *merged) Values() [][]byte { return m.heads[0].Values() }
-func (m *merged) Err() error       { return m.err }
-func (m *merged) OK() wire.OK      { return m.ok }
+func (m *mergeStream) Raw() []byte      { return m.heads[0].Raw() }
+func (m *mergeStream) Values() [][]byte { return m.heads[0].Values() }
+func (m *mergeStream) Err() error       { return m.err }
+func (m *mergeStream) OK() wire.OK      { return m.ok }
 
-// Close reads what is left and gives the connections back.
-func (m *merged) Close() error {
+// Close drains the remaining rows and releases the connections.
+func (m *mergeStream) Close() error {
 	if m.closed {
 		return nil
 	}
@@ -103,46 +102,46 @@ func (m *merged) Close() error {
 }
 
 // Len implements heap.Interface.
-func (m *merged) Len() int { return len(m.heads) }
+func (m *mergeStream) Len() int { return len(m.heads) }
 
 // Less implements heap.Interface.
-func (m *merged) Less(i, j int) bool {
+func (m *mergeStream) Less(i, j int) bool {
 	return compareRows(m.heads[i].Values(), m.heads[j].Values(), m.keys) < 0
 }
 
 // Swap implements heap.Interface.
-func (m *merged) Swap(i, j int) { m.heads[i], m.heads[j] = m.heads[j], m.heads[i] }
+func (m *mergeStream) Swap(i, j int) { m.heads[i], m.heads[j] = m.heads[j], m.heads[i] }
 
 // Push implements heap.Interface; nothing is ever pushed.
-func (m *merged) Push(x any) {
+func (m *mergeStream) Push(x any) {
 	if rows, ok := x.(Rows); ok {
 		m.heads = append(m.heads, rows)
 	}
 }
 
 // Pop implements heap.Interface.
-func (m *merged) Pop() any {
+func (m *mergeStream) Pop() any {
 	last := m.heads[len(m.heads)-1]
 	m.heads = m.heads[:len(m.heads)-1]
 	return last
 }
 
-// openSort reads all rows and orders them.
+// openSort reads all rows and sorts them.
 func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
-	in, err := r.openSorted(ctx, s.Input, s.Keys)
+	in, err := r.openSortInput(ctx, s.Input, s.Keys)
 	if err != nil {
 		return nil, err
 	}
 	keys, _, err := comparers(s.Keys, in.Columns(), false)
 	if err != nil {
-		return nil, closing(in, err)
+		return nil, closeWithError(in, err)
 	}
-	b := &buffered{cols: in.Columns()}
+	b := &memoryStream{cols: in.Columns()}
 	for in.Next() {
 		b.rows = append(b.rows, in.Values())
 	}
 	err = in.Err()
-	if err = closing(in, err); err != nil {
+	if err = closeWithError(in, err); err != nil {
 		return nil, err
 	}
 	b.ok = in.OK()
@@ -150,9 +149,8 @@ func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
 	return b, nil
 }
 
-// openSorted opens the input of a Sort, a Group whose rows it may keep; the keys that order enumerations are asked
-// for as numbers.
-func (r *run) openSorted(ctx context.Context, op plan.Op, keys []plan.Key) (stream, error) {
+// openSortInput opens the input of a Sort and returns rows that the caller may retain. If the input is a Group, ENUM and SET sort keys are fetched as numbers.
+func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (stream, error) {
 	if g, ok := op.(*plan.Group); ok {
 		return r.openGroupFor(ctx, g, keys)
 	}
@@ -160,13 +158,13 @@ func (r *run) openSorted(ctx context.Context, op plan.Op, keys []plan.Key) (stre
 	if err != nil {
 		return nil, err
 	}
-	b := &buffered{cols: in.Columns()}
+	b := &memoryStream{cols: in.Columns()}
 	for in.Next() {
-		row, err := r.held.keep(in.Values())
+		row, err := r.mem.copyRow(in.Values())
 		if err != nil {
-			return nil, closing(in, err)
+			return nil, closeWithError(in, err)
 		}
 		b.rows = append(b.rows, row)
 	}
-	return b, closing(in, in.Err())
+	return b, closeWithError(in, in.Err())
 }

@@ -12,10 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ErrSpread says that a plan for the one shard of a value met a value that no vindex can map, but that servers may
-// convert to one that rows have: 'abc' is 0 to an integer column. Nothing was sent; the statement has to be planned
-// again as one of all shards, or row by row.
-var ErrSpread = errors.New("the value may be on any shard")
+// ErrNeedsScatter is returned when a single-shard plan gets a value that its vindex cannot map, but that a server may coerce to a stored value. For example, 'abc' equals 0 in an integer column. Nothing was sent. The caller must plan the statement again, as a scatter or row by row.
+var ErrNeedsScatter = errors.New("the value may be on any shard")
 
 // target is a statement for one shard.
 type target struct {
@@ -23,11 +21,10 @@ type target struct {
 	sql   []byte
 }
 
-// targets finds the shards of a route and writes their texts. There is always at least one: where no row can be, any
-// shard gives the empty answer.
-func (r *run) targets(ctx context.Context, route *plan.Route, plus uint64) ([]target, error) {
-	if route.Dest.Kind == plan.DestHeads {
-		return r.heads(route, plus)
+// targets returns the shards of a route with the SQL for each. It always returns at least one: if no row can match, an arbitrary shard produces the empty result.
+func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]target, error) {
+	if route.Dest.Kind == plan.DestEachKeyspace {
+		return r.keyspaceTargets(route, numericKeys)
 	}
 	shards, err := r.s.Shards(route.Keyspace)
 	if err != nil {
@@ -36,7 +33,7 @@ func (r *run) targets(ctx context.Context, route *plan.Route, plus uint64) ([]ta
 	if len(shards) == 0 {
 		return nil, errcode.New(errcode.KeyspaceIncomplete, route.Keyspace, "any key")
 	}
-	chosen, lists, err := r.choose(ctx, route, shards)
+	chosen, lists, err := r.chooseShards(ctx, route, shards)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +41,7 @@ func (r *run) targets(ctx context.Context, route *plan.Route, plus uint64) ([]ta
 	for i, n := range chosen {
 		t := target{shard: ShardRef{route.Keyspace, shards[n].Name}, sql: r.in.Src}
 		if route.Text != nil {
-			f := plan.Filling{Src: r.in.Src, Slots: r.in.Slots, Plus: plus}
+			f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys}
 			if route.Split && lists != nil {
 				f.List = lists[i]
 			}
@@ -55,20 +52,20 @@ func (r *run) targets(ctx context.Context, route *plan.Route, plus uint64) ([]ta
 	return out, nil
 }
 
-// heads are one shard of each keyspace that is served and that the client may see. There is always at least one.
-func (r *run) heads(route *plan.Route, plus uint64) ([]target, error) {
+// keyspaceTargets returns one shard of each serving keyspace that the client may see. On success it returns at least one.
+func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, error) {
 	var out []target
-	may, limited := r.s.(Visibility)
+	visibility, restricted := r.s.(Visibility)
 	var failed error
-	for _, ks := range route.Dest.Heads {
+	for _, ks := range route.Dest.Keyspaces {
 		shards, err := r.s.Shards(ks)
 		if err != nil || len(shards) == 0 {
 			failed = errcode.New(errcode.KeyspaceIncomplete, ks, "any key")
 			continue
 		}
-		f := plan.Filling{Src: r.in.Src, Slots: r.in.Slots, Plus: plus, Own: ks, First: len(out) == 0}
-		if limited && !may.MaySee(ks) {
-			if f.Own = ""; !f.First {
+		f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0}
+		if restricted && !visibility.MaySee(ks) {
+			if f.Keyspace = ""; !f.SystemSchemas {
 				continue
 			}
 		}
@@ -80,8 +77,8 @@ func (r *run) heads(route *plan.Route, plus uint64) ([]target, error) {
 	return out, nil
 }
 
-// choose returns the indexes of the shards, sorted, and for each the members of the list that belong to it.
-func (r *run) choose(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) (chosen []int, lists [][]int, err error) {
+// chooseShards returns the sorted shard indexes and, for each shard, the indexes of the IN list values that map to it.
+func (r *run) chooseShards(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) (chosen []int, lists [][]int, err error) {
 	d := &route.Dest
 	switch d.Kind {
 	case plan.DestAll:
@@ -102,13 +99,13 @@ func (r *run) choose(ctx context.Context, route *plan.Route, shards []vschema.Sh
 		}
 		return nil, nil, errcode.New(errcode.NoSuchShard, route.Keyspace, d.Shard)
 	case plan.DestValue, plan.DestIn:
-		return r.byValues(ctx, route, shards)
+		return r.shardsForValues(ctx, route, shards)
 	}
 	return []int{0}, nil, nil
 }
 
-// byValues maps the values of a route to shards.
-func (r *run) byValues(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) ([]int, [][]int, error) {
+// shardsForValues maps the values of a route to shards.
+func (r *run) shardsForValues(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) ([]int, [][]int, error) {
 	d := &route.Dest
 	values := make([]vindex.Value, len(d.Values))
 	for i := range d.Values {
@@ -130,12 +127,12 @@ func (r *run) byValues(ctx context.Context, route *plan.Route, shards []vschema.
 		return nil, nil, err
 	}
 	if d.Kind == plan.DestValue && d.Vindex.Unique() && len(dests[0]) == 1 && dests[0][0].Kind == vindex.DestRange {
-		return nil, nil, ErrSpread
+		return nil, nil, ErrNeedsScatter
 	}
 	members := map[int][]int{}
 	for i, list := range dests {
 		for _, dest := range list {
-			found, err := within(shards, dest, route.Keyspace)
+			found, err := shardsForDest(shards, dest, route.Keyspace)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -148,7 +145,7 @@ func (r *run) byValues(ctx context.Context, route *plan.Route, shards []vschema.
 	}
 	if len(members) == 0 {
 		if d.Strict {
-			return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, quoted(values), d.Vindex.Name())
+			return nil, nil, errcode.New(errcode.NoShardForValue, route.Keyspace, formatValues(values), d.Vindex.Name())
 		}
 		return []int{0}, nil, nil
 	}
@@ -164,8 +161,8 @@ func (r *run) byValues(ctx context.Context, route *plan.Route, shards []vschema.
 	return chosen, lists, nil
 }
 
-// within returns the indexes of the shards that a destination may be on.
-func within(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) ([]int, error) {
+// shardsForDest returns the indexes of the shards that overlap a destination.
+func shardsForDest(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) ([]int, error) {
 	switch d.Kind {
 	case vindex.DestID:
 		i := vschema.Locate(shards, d.ID)
@@ -185,15 +182,14 @@ func within(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) ([]int, 
 	return nil, nil
 }
 
-// mapValues maps each group of values (one per column of the vindex) to its destinations: all shards where the vindex
-// has no answer. Lookup vindexes read their table, with lock as the vindex says.
+// mapValues maps each group of values (one per vindex column) to its destinations. A group that the vindex cannot map goes to all shards. Lookup vindexes read their table; see readLookup for lock.
 func (r *run) mapValues(ctx context.Context, v vindex.Vindex, table *vschema.Table, groups [][]vindex.Value, lock bool) ([][]vindex.Dest, error) {
 	out := make([][]vindex.Dest, len(groups))
 	if lk, ok := v.(vindex.Lookup); ok {
 		return out, r.readLookup(ctx, lk, table, groups, lock, out)
 	}
 	for i, g := range groups {
-		if len(g) == 1 && vindex.Fraction(g[0]) {
+		if len(g) == 1 && vindex.IsFractional(g[0]) {
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
 			continue
 		}
@@ -204,7 +200,7 @@ func (r *run) mapValues(ctx context.Context, v vindex.Vindex, table *vschema.Tab
 		case d.Kind != vindex.DestNone:
 			out[i] = []vindex.Dest{d}
 		case len(g) != 1 || !vindex.NoRows(d, g[0]):
-			// The servers may convert the value to one that rows have: all shards are asked. A writer takes only an id.
+			// A server may coerce the value to a stored one, so query all shards. Inserts accept only a single keyspace ID.
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
 		}
 	}
@@ -222,8 +218,8 @@ func mapFunctional(v vindex.Vindex, values []vindex.Value) (vindex.Dest, error) 
 	return vindex.Dest{}, fmt.Errorf("vindex %s of type %s cannot be computed", v.Name(), v.Type())
 }
 
-// quoted prints values for an error message, shortened.
-func quoted(values []vindex.Value) string {
+// formatValues formats values for an error message, truncating long ones.
+func formatValues(values []vindex.Value) string {
 	out := ""
 	for i, v := range values {
 		if i > 0 {

@@ -13,18 +13,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// maxParallel is how many shards one statement asks at the same time: enough to hide the slowest of them, few enough
-// that one client does not empty the pools of a gateway with hundreds.
+// maxParallel limits the shards that one statement queries concurrently. It is high enough to hide slow shards, and low enough that one client cannot exhaust the pools when there are hundreds of shards.
 const maxParallel = 32
 
-// openRoute asks the shards of a route; their rows come one shard after the other, while the others are already at
-// work and held back by their connections' own flow control.
-func (r *run) openRoute(ctx context.Context, route *plan.Route, plus uint64) (stream, error) {
-	targets, err := r.targets(ctx, route, plus)
+// openRoute queries the shards of a route and returns their rows one shard at a time. The other shards execute concurrently, and flow control on their connections applies backpressure.
+func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (stream, error) {
+	targets, err := r.targets(ctx, route, numericKeys)
 	if err != nil {
 		return nil, err
 	}
-	c := &concat{run: r, lock: route.Lock, targets: targets, opened: make([]*opening, len(targets))}
+	c := &concatStream{run: r, lock: route.Lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
 	c.ctx, c.cancel = context.WithCancel(ctx)
 	for i := range min(len(targets), maxParallel) {
 		c.start(i)
@@ -36,22 +34,22 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, plus uint64) (st
 	return c, nil
 }
 
-// opening is a statement that was sent and whose answer is awaited.
-type opening struct {
+// pendingQuery is a query that was sent and is awaiting its response.
+type pendingQuery struct {
 	done chan struct{}
 	rows Rows
 	err  error
 }
 
-// concat is the rows of several shards, one shard after the other.
-type concat struct {
+// concatStream concatenates the results of several shards.
+type concatStream struct {
 	run     *run
 	ctx     context.Context
 	cancel  context.CancelFunc
 	lock    bool
 	targets []target
-	opened  []*opening
-	next    int // the shard after the current
+	opened  []*pendingQuery
+	next    int // index of the next shard
 	cur     Rows
 	cols    []wire.Column
 	ok      wire.OK
@@ -60,8 +58,8 @@ type concat struct {
 }
 
 // start sends the statement of one shard.
-func (c *concat) start(i int) {
-	o := &opening{done: make(chan struct{})}
+func (c *concatStream) start(i int) {
+	o := &pendingQuery{done: make(chan struct{})}
 	c.opened[i] = o
 	t := c.targets[i]
 	go func() {
@@ -70,8 +68,8 @@ func (c *concat) start(i int) {
 	}()
 }
 
-// await returns the answer of shard i, which becomes the current one.
-func (c *concat) await(i int) (Rows, error) {
+// await waits for the result of shard i, which becomes the current shard.
+func (c *concatStream) await(i int) (Rows, error) {
 	c.next = i + 1
 	if ahead := i + maxParallel; i > 0 && ahead-1 < len(c.targets) && c.opened[ahead-1] == nil {
 		c.start(ahead - 1)
@@ -81,9 +79,9 @@ func (c *concat) await(i int) (Rows, error) {
 	return o.rows, o.err
 }
 
-func (c *concat) Columns() []wire.Column { return c.cols }
+func (c *concatStream) Columns() []wire.Column { return c.cols }
 
-func (c *concat) Next() bool {
+func (c *concatStream) Next() bool {
 	for c.err == nil && c.cur != nil {
 		if c.cur.Next() {
 			return true
@@ -101,13 +99,13 @@ func (c *concat) Next() bool {
 	return false
 }
 
-func (c *concat) Raw() []byte      { return c.cur.Raw() }
-func (c *concat) Values() [][]byte { return c.cur.Values() }
-func (c *concat) Err() error       { return c.err }
-func (c *concat) OK() wire.OK      { return c.ok }
+func (c *concatStream) Raw() []byte      { return c.cur.Raw() }
+func (c *concatStream) Values() [][]byte { return c.cur.Values() }
+func (c *concatStream) Err() error       { return c.err }
+func (c *concatStream) OK() wire.OK      { return c.ok }
 
-// Close waits for statements that are under way and gives all connections back.
-func (c *concat) Close() error {
+// Close waits for in-flight queries and releases all connections.
+func (c *concatStream) Close() error {
 	if c.closed {
 		return nil
 	}
@@ -133,7 +131,7 @@ func (c *concat) Close() error {
 	return err
 }
 
-// openAll asks all shards of a route and returns when each has begun to answer. On an error all are closed.
+// openAll queries all targets and returns once each has started to respond. On error it closes all results.
 func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows, error) {
 	rows := make([]Rows, len(targets))
 	var g errgroup.Group
@@ -150,7 +148,7 @@ func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows,
 	return rows, nil
 }
 
-// closeAll closes answers concurrently, because closing reads what is left.
+// closeAll closes the results concurrently, because closing drains the remaining rows.
 func closeAll(rows []Rows) error {
 	var g errgroup.Group
 	for _, x := range rows {
@@ -161,10 +159,10 @@ func closeAll(rows []Rows) error {
 	return g.Wait()
 }
 
-// execAll runs writes on several shards and sums their OKs. Rows that come with them (RETURNING) go to the sink.
+// execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to sink.
 func (r *run) execAll(ctx context.Context, targets []target, sink Sink) ([]wire.OK, error) {
 	oks := make([]wire.OK, len(targets))
-	var mu sync.Mutex // one answer is read at a time: the sink is not for two
+	var mu sync.Mutex // sink is not safe for concurrent use
 	var g errgroup.Group
 	g.SetLimit(maxParallel)
 	for i, t := range targets {
@@ -182,10 +180,10 @@ func (r *run) execAll(ctx context.Context, targets []target, sink Sink) ([]wire.
 	return oks, g.Wait()
 }
 
-// finishWrite reads the answer of a write.
+// finishWrite reads the response to a write.
 func finishWrite(rows Rows, sink Sink) (wire.OK, error) {
 	if len(rows.Columns()) > 0 && sink != nil {
-		return drain(rows, sink)
+		return sendRows(rows, sink)
 	}
 	for rows.Next() {
 	}
@@ -196,7 +194,7 @@ func finishWrite(rows Rows, sink Sink) (wire.OK, error) {
 	return ok, err
 }
 
-// addOK sums what the OKs of several shards say.
+// addOK combines the OK packets of two shards.
 func addOK(a, b wire.OK) wire.OK {
 	a.Affected += b.Affected
 	if a.InsertID == 0 {
@@ -212,7 +210,7 @@ func addOK(a, b wire.OK) wire.OK {
 	return a
 }
 
-// addInfo adds the numbers of two texts such as "Rows matched: 1  Changed: 1  Warnings: 0", if they have the same form.
+// addInfo sums the numbers in two info strings such as "Rows matched: 1  Changed: 1  Warnings: 0", if they have the same format.
 func addInfo(a, b string) string {
 	fa, fb := strings.Fields(a), strings.Fields(b)
 	if len(fa) != len(fb) {
@@ -227,7 +225,7 @@ func addInfo(a, b string) string {
 			return a
 		}
 		if i > 0 {
-			// Servers put two blanks after a number and one after a name.
+			// Servers put two spaces after a number and one after a label.
 			out.WriteByte(' ')
 			if !isNumber && !strings.HasSuffix(fa[i-1], ":") && i > 1 && strings.HasSuffix(fa[i-2], ":") {
 				out.WriteByte(' ')

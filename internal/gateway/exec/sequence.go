@@ -13,38 +13,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// maxSequenceCount bounds the values that one statement takes: the gateway's limit of rows in one statement.
+// maxSequenceCount limits the sequence values that one statement may use. It matches the gateway's row limit per statement.
 const maxSequenceCount = 1_000_000
 
-// Sequences hands out values of sequences from ranges that it reserved in their tables. It is safe for concurrent
-// use; values are unique, not without gaps: those of a reserved range are lost when the process ends.
+// Sequences allocates sequence values from ranges that it reserves in the sequence tables. It is safe for concurrent use. Values are unique but can have gaps, because the unused part of a range is lost when the process exits.
 type Sequences struct {
-	mu   sync.Mutex
-	list map[string]*reserved
+	mu     sync.Mutex
+	ranges map[string]*sequenceRange
 }
 
-// reserved is a range of one sequence.
-type reserved struct {
+// sequenceRange is the reserved range of one sequence.
+type sequenceRange struct {
 	mu        sync.Mutex
-	layout    uint64 // for which it was reserved
-	next, end int64  // [next, end) may be handed out
+	layout    uint64 // topology layout version at reservation time
+	next, end int64  // [next, end) is available
 }
 
 // NewSequences returns an empty cache of ranges.
-func NewSequences() *Sequences { return &Sequences{list: map[string]*reserved{}} }
+func NewSequences() *Sequences { return &Sequences{ranges: map[string]*sequenceRange{}} }
 
-// Next reserves n values that follow one another and returns the first. When the cached range is too small, a new
-// one is reserved through s in a transaction of its own. A range is of no use any more once the layout of the topology has changed: where rows
-// have been moved others may have given the same values meanwhile.
+// Next allocates n consecutive values and returns the first. If the cached range is too small, it reserves a new one through s in a separate transaction. A cached range is discarded when the topology layout changes, because after rows have moved, the same values may have been allocated elsewhere.
 func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vschema.Table, n int64) (int64, error) {
 	if n < 1 || n > maxSequenceCount {
 		return 0, errcode.New(errcode.SequenceCount, n, maxSequenceCount)
 	}
 	q.mu.Lock()
-	r := q.list[seq.String()]
+	r := q.ranges[seq.String()]
 	if r == nil {
-		r = &reserved{}
-		q.list[seq.String()] = r
+		r = &sequenceRange{}
+		q.ranges[seq.String()] = r
 	}
 	q.mu.Unlock()
 	r.mu.Lock()
@@ -62,22 +59,21 @@ func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vsc
 	return first, nil
 }
 
-// maxReserveTries bounds how often a reservation is tried again because another gateway was quicker.
-const maxReserveTries = 100
+// maxReserveAttempts limits the attempts to reserve a range when other gateways update the sequence concurrently.
+const maxReserveAttempts = 100
 
-// reserve takes a range of at least n values from the table: the update is bound to the value that was read, so that
-// two gateways never take the same range, and needs no transaction over two statements.
-func (r *reserved) reserve(ctx context.Context, s Session, seq *vschema.Table, n int64) error {
+// reserve reserves at least n values in the sequence table. The UPDATE is a compare-and-swap on next_id, so two gateways never get the same range and no multi-statement transaction is needed.
+func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Table, n int64) error {
 	shards, err := s.Shards(seq.Keyspace.Name)
 	if err != nil {
 		return err
 	}
 	if len(shards) != 1 {
-		return errcode.New(errcode.SequenceMissing, seq.String(), "its keyspace has not exactly one shard")
+		return errcode.New(errcode.SequenceMissing, seq.String(), "its keyspace does not have exactly one shard")
 	}
 	at := ShardRef{seq.Keyspace.Name, shards[0].Name}
 	table := value.Ident(seq.Keyspace.Name) + "." + value.Ident(seq.Name)
-	for range maxReserveTries {
+	for range maxReserveAttempts {
 		next, cache, err := readSequence(ctx, s, at, seq, table)
 		if err != nil {
 			return err
@@ -90,25 +86,25 @@ func (r *reserved) reserve(ctx context.Context, s Session, seq *vschema.Table, n
 			" WHERE id = 0 AND next_id = " + strconv.FormatInt(next, 10)
 		rows, err := s.Autonomous(ctx, at, Query{SQL: []byte(sql), Write: true})
 		if err != nil {
-			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "it cannot be written")
+			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
 		}
 		ok, err := finishWrite(rows, nil)
 		if err != nil {
-			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "it cannot be written")
+			return errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot update the table")
 		}
 		if ok.Affected == 1 {
 			r.next, r.end = first, first+count
 			return nil
 		}
 	}
-	return errcode.New(errcode.SequenceMissing, seq.String(), "other gateways changed it each time that a range was to be reserved")
+	return errcode.New(errcode.SequenceMissing, seq.String(), "every attempt to reserve a range conflicted with another gateway")
 }
 
 // readSequence reads the row of a sequence.
 func readSequence(ctx context.Context, s Session, at ShardRef, seq *vschema.Table, table string) (next, cache int64, err error) {
 	rows, err := s.Autonomous(ctx, at, Query{SQL: []byte("SELECT next_id, cache FROM " + table + " WHERE id = 0"), Write: true})
 	if err != nil {
-		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "it cannot be read")
+		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
 	found := false
 	for rows.Next() {
@@ -118,16 +114,16 @@ func readSequence(ctx context.Context, s Session, at ShardRef, seq *vschema.Tabl
 		cache, err2 = strconv.ParseInt(string(v[1]), 10, 64)
 		found = err1 == nil && err2 == nil && next >= 0
 	}
-	if err := closing(rows, rows.Err()); err != nil {
-		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "it cannot be read")
+	if err := closeWithError(rows, rows.Err()); err != nil {
+		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
 	if !found {
-		return 0, 0, errcode.New(errcode.SequenceMissing, seq.String(), "it has no row with id 0, or one with NULLs")
+		return 0, 0, errcode.New(errcode.SequenceMissing, seq.String(), "the row with id 0 is missing or contains NULL")
 	}
 	return next, max(cache, 1), nil
 }
 
-// nextValue answers SELECT NEXT n VALUES FROM seq.
+// nextValue executes SELECT NEXT n VALUES FROM seq.
 func (r *run) nextValue(ctx context.Context, n *plan.NextValue, sink Sink) (wire.OK, error) {
 	if n.Count < 1 || n.Count > maxSequenceCount {
 		return wire.OK{}, errcode.New(errcode.SequenceCount, n.Count, maxSequenceCount)

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// schema is made in every database of the sharded keyspace and in the oracle.
+// schema is created in every shard database and in the oracle.
 var schema = []string{
 	`CREATE TABLE orders (customer_id BIGINT NOT NULL, id BIGINT NOT NULL, a VARCHAR(20), b INT, c DECIMAL(10,2), d DOUBLE, e ENUM('z','m','a'),
 		dt DATETIME, tm TIME, bn VARBINARY(8), country INT, PRIMARY KEY (customer_id, id))`,
@@ -24,11 +24,11 @@ var schema = []string{
 	`CREATE TABLE page (path VARCHAR(60) PRIMARY KEY, hits INT)`,
 }
 
-// load fills the tables through the executor and, the same statements, in the oracle.
-func load(t *testing.T, f *fleet, one *client.Conn) {
+// load populates the tables by running the same statements through the executor and on the oracle.
+func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	t.Helper()
 	for _, sql := range schema {
-		mustExec(t, one, sql)
+		mustExec(t, oracleConn, sql)
 		if _, _, err := f.run(t.Context(), sql); err != nil {
 			t.Fatalf("%s: %v", sql, err)
 		}
@@ -63,7 +63,7 @@ func load(t *testing.T, f *fleet, one *client.Conn) {
 		"INSERT INTO item VALUES " + strings.Join(items, ", "),
 		"INSERT INTO country (id, name) VALUES (1, 'one'), (2, 'two'), (3, 'three')",
 	} {
-		mustExec(t, one, sql)
+		mustExec(t, oracleConn, sql)
 		if a, _, err := f.run(t.Context(), sql); err != nil {
 			t.Fatalf("%.60s: %v", sql, err)
 		} else if !strings.Contains(sql, "country (") && a.ok.Affected != 300 {
@@ -72,10 +72,10 @@ func load(t *testing.T, f *fleet, one *client.Conn) {
 	}
 }
 
-// same runs a statement through the executor and on the oracle and compares columns and rows; ordered rows in their order.
-func same(t *testing.T, f *fleet, one *client.Conn, sql string) {
+// expectSame runs a statement through the executor and on the oracle, and compares columns and rows. Row order matters only with ORDER BY.
+func expectSame(t *testing.T, f *serverSession, oracleConn *client.Conn, sql string) {
 	t.Helper()
-	want, err := oracle(t.Context(), one, sql)
+	want, err := oracle(t.Context(), oracleConn, sql)
 	if err != nil {
 		t.Errorf("oracle refuses %s: %v", sql, err)
 		return
@@ -191,39 +191,39 @@ var queries = []string{
 	"SELECT * FROM orders ORDER BY id LIMIT 0",
 }
 
-func TestAnswersAreThoseOfOneServer(t *testing.T) {
+func TestResultsMatchSingleServer(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
-		f := newFleet(t, srv)
-		one := f.open(t, "shop")
-		load(t, f, one)
+		f := newServerSession(t, srv)
+		oracleConn := f.open(t, "shop")
+		load(t, f, oracleConn)
 		for _, sql := range queries {
-			same(t, f, one, sql)
-			same(t, f, one, strings.NewReplacer("= 5", "= 6", "> 5", "> 6", "(1, 2", "(8, 2").Replace(sql))
+			expectSame(t, f, oracleConn, sql)
+			expectSame(t, f, oracleConn, strings.NewReplacer("= 5", "= 6", "> 5", "> 6", "(1, 2", "(8, 2").Replace(sql))
 		}
 		t.Run("enum order", func(t *testing.T) {
 			_, _, err := f.run(t.Context(), "SELECT e, COUNT(*) FROM orders GROUP BY e HAVING COUNT(*) > 3 ORDER BY e")
 			if !errcode.Has(err, errcode.Unsupported) {
-				t.Errorf("the order of an enumeration in a finishing statement gives %v, want a refusal", err)
+				t.Errorf("ORDER BY an ENUM after aggregation: got %v, want an unsupported error", err)
 			}
 		})
-		t.Run("least JSON", func(t *testing.T) {
+		t.Run("MIN of JSON", func(t *testing.T) {
 			if f.mariadb {
-				t.Skip("JSON is text there")
+				t.Skip("MariaDB stores JSON as text")
 			}
 			_, _, err := f.run(t.Context(), "SELECT MIN(JSON_ARRAY(a, b)) FROM orders")
 			if !errcode.Has(err, errcode.AggregateScatter) {
-				t.Errorf("the least JSON value of several shards gives %v, want a refusal: only the servers know the order", err)
+				t.Errorf("MIN of JSON across shards: got %v, want an error because the gateway cannot compare JSON", err)
 			}
 		})
-		t.Run("random", func(t *testing.T) { randomQueries(t, f, one) })
-		t.Run("tricky", func(t *testing.T) { tricky(t, f, one) })
-		t.Run("writes", func(t *testing.T) { writes(t, f, one) })
+		t.Run("random", func(t *testing.T) { randomQueries(t, f, oracleConn) })
+		t.Run("tricky", func(t *testing.T) { tricky(t, f, oracleConn) })
+		t.Run("writes", func(t *testing.T) { writes(t, f, oracleConn) })
 		t.Run("lookup", func(t *testing.T) { lookups(t, f) })
 	})
 }
 
-// randomQueries composes statements from parts, reproducibly.
-func randomQueries(t *testing.T, f *fleet, one *client.Conn) {
+// randomQueries generates queries from a fixed seed.
+func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	const seed = 20260101
 	rng := rand.New(rand.NewPCG(seed, 1))
 	pick := func(list []string) string { return list[rng.IntN(len(list))] }
@@ -244,17 +244,17 @@ func randomQueries(t *testing.T, f *fleet, one *client.Conn) {
 				pick([]string{"", " HAVING COUNT(*) > 3", " ORDER BY " + col, " ORDER BY 1 LIMIT 3", " HAVING MAX(b) > 5 ORDER BY " + col})
 		}
 		if strings.HasPrefix(sql, "SELECT e, ") && strings.Contains(sql, "ORDER BY") {
-			continue // refused: see the test of it
+			continue // unsupported; see the "enum order" subtest
 		}
-		same(t, f, one, sql)
+		expectSame(t, f, oracleConn, sql)
 	}
 	if t.Failed() {
 		t.Logf("seed %d", seed)
 	}
 }
 
-// writes runs changes on both sides and compares what is left.
-func writes(t *testing.T, f *fleet, one *client.Conn) {
+// writes runs DML through the executor and on the oracle, and compares the resulting tables.
+func writes(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	for _, sql := range []string{
 		"UPDATE orders SET b = b + 1 WHERE customer_id = 5",
 		"UPDATE orders SET b = 3 WHERE customer_id IN (1, 2, 3)",
@@ -273,7 +273,7 @@ func writes(t *testing.T, f *fleet, one *client.Conn) {
 		"INSERT INTO item (customer_id, id, label) SELECT customer_id, id + 5000, 'sel' FROM orders WHERE b > 40",
 		"INSERT INTO orders (customer_id, id, c, dt, bn, e, d) SELECT customer_id + 1, id + 9000, c, dt, bn, e, d FROM orders WHERE id < 30",
 	} {
-		want, err := oracle(t.Context(), one, sql)
+		want, err := oracle(t.Context(), oracleConn, sql)
 		if err != nil {
 			t.Fatalf("oracle: %s: %v", sql, err)
 		}
@@ -283,13 +283,13 @@ func writes(t *testing.T, f *fleet, one *client.Conn) {
 			continue
 		}
 		if got.ok.Affected != want.ok.Affected {
-			t.Errorf("%s: %d rows affected, one server says %d", sql, got.ok.Affected, want.ok.Affected)
+			t.Errorf("%s: %d rows affected, want %d", sql, got.ok.Affected, want.ok.Affected)
 		}
 		if got.ok.Info != want.ok.Info {
-			t.Errorf("%s: info %q, one server says %q", sql, got.ok.Info, want.ok.Info)
+			t.Errorf("%s: info %q, want %q", sql, got.ok.Info, want.ok.Info)
 		}
 	}
 	for _, sql := range []string{"SELECT * FROM orders", "SELECT * FROM item", "SELECT * FROM country", "SELECT * FROM page"} {
-		same(t, f, one, sql)
+		expectSame(t, f, oracleConn, sql)
 	}
 }

@@ -7,15 +7,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// limited skips rows and ends early.
-type limited struct {
+// limitStream applies OFFSET and LIMIT.
+type limitStream struct {
 	stream
 	skip, left int64   // left < 0: no limit
 	found      *uint64 // counts all rows of the input, if set
 }
 
-// input goes to the next row of the input and counts it.
-func (l *limited) input() bool {
+// nextInput advances to the next input row and counts it.
+func (l *limitStream) nextInput() bool {
 	ok := l.stream.Next()
 	if ok && l.found != nil {
 		*l.found++
@@ -23,59 +23,59 @@ func (l *limited) input() bool {
 	return ok
 }
 
-func (l *limited) Next() bool {
+func (l *limitStream) Next() bool {
 	for ; l.skip > 0; l.skip-- {
-		if !l.input() {
+		if !l.nextInput() {
 			return false
 		}
 	}
 	if l.left == 0 {
-		for l.found != nil && l.input() {
+		for l.found != nil && l.nextInput() {
 		}
 		return false
 	}
 	if l.left > 0 {
 		l.left--
 	}
-	return l.input()
+	return l.nextInput()
 }
 
-// stripped drops the columns that were added for merging.
-type stripped struct {
+// stripStream drops the hidden columns that were added for merging.
+type stripStream struct {
 	stream
 	hidden int
 }
 
-func (s *stripped) Columns() []wire.Column {
+func (s *stripStream) Columns() []wire.Column {
 	cols := s.stream.Columns()
 	return cols[:max(0, len(cols)-s.hidden)]
 }
 
-func (s *stripped) Raw() []byte { return nil }
+func (s *stripStream) Raw() []byte { return nil }
 
-func (s *stripped) Values() [][]byte {
+func (s *stripStream) Values() [][]byte {
 	v := s.stream.Values()
 	return v[:max(0, len(v)-s.hidden)]
 }
 
-// buffered is rows in memory.
-type buffered struct {
+// memoryStream iterates over rows in memory.
+type memoryStream struct {
 	cols []wire.Column
 	rows [][][]byte
-	at   int // the row after the current
+	at   int // index of the next row
 	ok   wire.OK
 }
 
-func (b *buffered) Columns() []wire.Column { return b.cols }
-func (b *buffered) Next() bool             { b.at++; return b.at <= len(b.rows) }
-func (b *buffered) Raw() []byte            { return nil }
-func (b *buffered) Values() [][]byte       { return b.rows[b.at-1] }
-func (b *buffered) Err() error             { return nil }
-func (b *buffered) OK() wire.OK            { return b.ok }
-func (b *buffered) Close() error           { return nil }
+func (b *memoryStream) Columns() []wire.Column { return b.cols }
+func (b *memoryStream) Next() bool             { b.at++; return b.at <= len(b.rows) }
+func (b *memoryStream) Raw() []byte            { return nil }
+func (b *memoryStream) Values() [][]byte       { return b.rows[b.at-1] }
+func (b *memoryStream) Err() error             { return nil }
+func (b *memoryStream) OK() wire.OK            { return b.ok }
+func (b *memoryStream) Close() error           { return nil }
 
-// dedup passes the first of equal rows.
-type dedup struct {
+// dedupStream returns only the first of each set of equal rows.
+type dedupStream struct {
 	stream
 	run  *run
 	keys []keyCompare
@@ -84,7 +84,7 @@ type dedup struct {
 	err  error
 }
 
-// openDedup starts the removal of equal rows.
+// openDedup opens a stream that removes duplicate rows.
 func (r *run) openDedup(ctx context.Context, d *plan.Dedup) (stream, error) {
 	in, err := r.open(ctx, d.Input)
 	if err != nil {
@@ -92,19 +92,19 @@ func (r *run) openDedup(ctx context.Context, d *plan.Dedup) (stream, error) {
 	}
 	keys, _, err := comparers(d.Keys, in.Columns(), true)
 	if err != nil {
-		return nil, closing(in, err)
+		return nil, closeWithError(in, err)
 	}
-	return &dedup{stream: in, run: r, keys: keys, seen: map[string]bool{}}, nil
+	return &dedupStream{stream: in, run: r, keys: keys, seen: map[string]bool{}}, nil
 }
 
-func (d *dedup) Next() bool {
+func (d *dedupStream) Next() bool {
 	for d.err == nil && d.stream.Next() {
-		d.buf = appendIdentity(d.buf[:0], d.stream.Values(), d.keys)
+		d.buf = appendGroupKey(d.buf[:0], d.stream.Values(), d.keys)
 		if d.seen[string(d.buf)] {
 			continue
 		}
 		// A map entry costs about 48 bytes besides its key.
-		if d.err = d.run.held.add(1, len(d.buf)+48); d.err != nil {
+		if d.err = d.run.mem.add(1, len(d.buf)+48); d.err != nil {
 			return false
 		}
 		d.seen[string(d.buf)] = true
@@ -113,15 +113,15 @@ func (d *dedup) Next() bool {
 	return false
 }
 
-func (d *dedup) Err() error {
+func (d *dedupStream) Err() error {
 	if d.err != nil {
 		return d.err
 	}
 	return d.stream.Err()
 }
 
-// closing closes a stream after an error, which stays the one reported.
-func closing(st stream, err error) error {
+// closeWithError closes st and returns err, or the error from Close if err is nil.
+func closeWithError(st stream, err error) error {
 	if cerr := st.Close(); cerr != nil && err == nil {
 		return cerr
 	}

@@ -8,9 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// refusable are statements that a planner answers wrongly when it takes equalities for more than they say. Each must
-// be refused as not supported, or give one server's answer.
-var refusable = []string{
+// trickyQueries return wrong results if the planner infers too much from equality predicates. Each must either be rejected as unsupported or match the result of a single server.
+var trickyQueries = []string{
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.customer_id = 5",
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND o.customer_id = 5",
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND i.customer_id = 5",
@@ -107,8 +106,8 @@ var refusable = []string{
 	"SELECT MAX(dt) AS m, MIN(dt) FROM orders HAVING m > '2020-01-01'",
 }
 
-func tricky(t *testing.T, f *fleet, one *client.Conn) {
-	for _, sql := range refusable {
+func tricky(t *testing.T, f *serverSession, oracleConn *client.Conn) {
+	for _, sql := range trickyQueries {
 		if strings.HasPrefix(sql, "TABLE") && f.mariadb {
 			continue // MariaDB has no such statement
 		}
@@ -117,6 +116,6 @@ func tricky(t *testing.T, f *fleet, one *client.Conn) {
 			t.Logf("refused: %s: %v", sql, err)
 			continue
 		}
-		same(t, f, one, sql)
+		expectSame(t, f, oracleConn, sql)
 	}
 }

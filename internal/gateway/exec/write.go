@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// write runs a statement that changes rows on its shards, all or nothing.
+// write runs a DML statement atomically on the route's shards.
 func (r *run) write(ctx context.Context, route *plan.Route, sink Sink) (wire.OK, error) {
 	targets, err := r.targets(ctx, route, 0)
 	for i := 0; i < len(route.Copies) && err == nil; i++ {
@@ -28,7 +28,7 @@ func (r *run) write(ctx context.Context, route *plan.Route, sink Sink) (wire.OK,
 	}); err != nil {
 		return wire.OK{}, err
 	}
-	if route.FirstOK {
+	if route.CountOnce {
 		return oks[0], nil
 	}
 	return sumOK(oks), nil
@@ -42,9 +42,9 @@ func sumOK(oks []wire.OK) wire.OK {
 	return out
 }
 
-// atomic runs f within a transaction when it writes in more than one place.
-func (r *run) atomic(ctx context.Context, several bool, f func() error) error {
-	if !several {
+// atomic runs f, in a transaction if multi indicates that f writes to more than one shard or table.
+func (r *run) atomic(ctx context.Context, multi bool, f func() error) error {
+	if !multi {
 		return f()
 	}
 	exit, err := r.s.EnterTxn(ctx)
@@ -57,12 +57,12 @@ func (r *run) atomic(ctx context.Context, several bool, f func() error) error {
 // change updates or deletes rows of a table that owns lookup vindexes.
 func (r *run) change(ctx context.Context, c *plan.Change) (ok wire.OK, err error) {
 	err = r.atomic(ctx, true, func() error {
-		// The shards are found first: the lookup rows that lead to them may be gone afterwards.
+		// Resolve the shards first, because updateLookups may delete the lookup rows needed for routing.
 		targets, err := r.targets(ctx, c.Route, 0)
 		if err != nil {
 			return err
 		}
-		if err := r.keepLookups(ctx, c); err != nil {
+		if err := r.updateLookups(ctx, c); err != nil {
 			return err
 		}
 		oks, err := r.execAll(ctx, targets, nil)
@@ -72,31 +72,31 @@ func (r *run) change(ctx context.Context, c *plan.Change) (ok wire.OK, err error
 	return ok, err
 }
 
-// keepLookups reads and locks the rows that a change concerns, and changes their lookup rows.
-func (r *run) keepLookups(ctx context.Context, c *plan.Change) error {
+// updateLookups reads and locks the rows affected by an UPDATE or DELETE, and updates their lookup rows.
+func (r *run) updateLookups(ctx context.Context, c *plan.Change) error {
 	read := *c.Route
 	read.Text, read.Write, read.Lock, read.Split = c.Read, false, true, false
-	gone := make([][]lookupRow, len(c.Owned))
+	removed := make([][]lookupRow, len(c.Owned))
 	added := make([][]lookupRow, len(c.Owned))
 	in, err := r.openRoute(ctx, &read, 0)
 	if err != nil {
 		return err
 	}
 	for in.Next() {
-		row, err := r.held.keep(in.Values())
+		row, err := r.mem.copyRow(in.Values())
 		if err != nil {
-			return closing(in, errcode.New(errcode.WriteRowLimit, r.s.Limits().MaxRows))
+			return closeWithError(in, errcode.New(errcode.WriteRowLimit, r.s.Limits().MaxRows))
 		}
-		if err := r.noteLookups(c, in.Columns(), row, gone, added); err != nil {
-			return closing(in, err)
+		if err := r.diffLookups(c, in.Columns(), row, removed, added); err != nil {
+			return closeWithError(in, err)
 		}
 	}
-	if err := closing(in, in.Err()); err != nil {
+	if err := closeWithError(in, in.Err()); err != nil {
 		return err
 	}
 	for i, o := range c.Owned {
-		lc := &lookupChange{run: r, lk: o.Vindex, table: o.Table}
-		if err := lc.delete(ctx, gone[i]); err != nil {
+		lc := &lookupWriter{run: r, lk: o.Vindex, table: o.Table}
+		if err := lc.delete(ctx, removed[i]); err != nil {
 			return err
 		}
 		if err := lc.insert(ctx, added[i]); err != nil {
@@ -106,18 +106,18 @@ func (r *run) keepLookups(ctx context.Context, c *plan.Change) error {
 	return nil
 }
 
-// noteLookups takes the old and new lookup rows of one row.
-func (r *run) noteLookups(c *plan.Change, cols []wire.Column, row [][]byte, gone, added [][]lookupRow) error {
+// diffLookups collects the lookup rows to remove and to add for one affected row.
+func (r *run) diffLookups(c *plan.Change, cols []wire.Column, row [][]byte, removed, added [][]lookupRow) error {
 	values := make([]vindex.Value, len(row))
 	for i := range row {
 		values[i] = columnValue(&cols[i], row[i])
 	}
 	d, err := mapFunctional(c.Table.ColumnVindexes[0].Vindex, values[:c.KeyCols])
 	if err != nil {
-		return errcode.Wrap(errcode.VindexValue, err, quoted(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Name)
+		return errcode.Wrap(errcode.VindexValue, err, formatValues(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Name)
 	}
 	if d.Kind != vindex.DestID {
-		return errcode.New(errcode.NoShardForValue, c.Table.Name, quoted(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Columns[0])
+		return errcode.New(errcode.NoShardForValue, c.Table.Name, formatValues(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Columns[0])
 	}
 	at := c.KeyCols
 	for i, o := range c.Owned {
@@ -125,14 +125,14 @@ func (r *run) noteLookups(c *plan.Change, cols []wire.Column, row [][]byte, gone
 		old := lookupRow{values: values[at : at+n], id: d.ID}
 		at += n
 		if c.Delete {
-			gone[i] = append(gone[i], old)
+			removed[i] = append(removed[i], old)
 			continue
 		}
-		now := lookupRow{values: values[at : at+n], id: d.ID}
+		updated := lookupRow{values: values[at : at+n], id: d.ID}
 		at += n
-		if !sameValues(old.values, now.values) {
-			gone[i] = append(gone[i], old)
-			added[i] = append(added[i], now)
+		if !sameValues(old.values, updated.values) {
+			removed[i] = append(removed[i], old)
+			added[i] = append(added[i], updated)
 		}
 	}
 	return nil
@@ -147,7 +147,7 @@ func sameValues(a, b []vindex.Value) bool {
 	return true
 }
 
-// columnValue is a value of a row as a vindex takes it.
+// columnValue converts a result value into a vindex value.
 func columnValue(c *wire.Column, v []byte) vindex.Value {
 	if v == nil {
 		return vindex.Value{Kind: vindex.Null}

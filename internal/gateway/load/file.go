@@ -5,20 +5,20 @@ import (
 	"io"
 )
 
-// Packets is how the file comes. ReadPacket returns its next piece, valid until the next call; an empty one ends it.
-type Packets interface {
+// PacketReader supplies the packets of a client's file. The result of ReadPacket is valid until the next call. An empty packet ends the file.
+type PacketReader interface {
 	ReadPacket() ([]byte, error)
 }
 
-// File is the file that a client sends: an io.Reader of the bytes in its packets.
+// File is an io.Reader over the file that a client sends.
 type File struct {
-	from Packets
+	from PacketReader
 	rest []byte
 	done bool
 }
 
-// NewFile makes the reader of a file of which nothing was read.
-func NewFile(from Packets) *File { return &File{from: from} }
+// NewFile creates a reader positioned at the start of the file.
+func NewFile(from PacketReader) *File { return &File{from: from} }
 
 // Read returns the next bytes of the file.
 func (f *File) Read(p []byte) (int, error) {
@@ -41,7 +41,7 @@ func (f *File) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Drain reads the rest of the file, so that the client listens to the answer.
+// Drain discards the rest of the file. The client does not read the response until it has sent the whole file.
 func (f *File) Drain() error {
 	f.rest = nil
 	for !f.done {
@@ -54,14 +54,14 @@ func (f *File) Drain() error {
 	return nil
 }
 
-// Sink is a server that has asked for a file.
-type Sink interface {
+// PacketWriter is a connection to a server that has requested a file.
+type PacketWriter interface {
 	WritePacket(p []byte) error
 	Flush() error
 }
 
-// Relay passes a client's file on as it comes.
-func Relay(from Packets, to Sink) error {
+// Relay forwards a client's file to a server packet by packet.
+func Relay(from PacketReader, to PacketWriter) error {
 	for {
 		p, err := from.ReadPacket()
 		if err == nil {

@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// pieces are the packets of a client, which then says nothing more.
-type pieces []string
+// fakePackets simulates a client that sends these packets and then disconnects.
+type fakePackets []string
 
 var errGone = errors.New("the client is gone")
 
-func (p *pieces) ReadPacket() ([]byte, error) {
+func (p *fakePackets) ReadPacket() ([]byte, error) {
 	if len(*p) == 0 {
 		return nil, errGone
 	}
@@ -22,7 +22,7 @@ func (p *pieces) ReadPacket() ([]byte, error) {
 }
 
 func TestFile(t *testing.T) {
-	from := pieces{"a,b\n", "c", "", "SELECT 1"}
+	from := fakePackets{"a,b\n", "c", "", "SELECT 1"}
 	f := NewFile(&from)
 	if got, err := io.ReadAll(f); string(got) != "a,b\nc" || err != nil {
 		t.Errorf("%q, %v", got, err)
@@ -30,23 +30,23 @@ func TestFile(t *testing.T) {
 	if n, err := f.Read(make([]byte, 1)); n != 0 || err != io.EOF {
 		t.Errorf("after the end: %d, %v", n, err)
 	}
-	if err := f.Drain(); err != nil || !slices.Equal(from, pieces{"SELECT 1"}) {
-		t.Errorf("%v: what follows the file is %q", err, from)
+	if err := f.Drain(); err != nil || !slices.Equal(from, fakePackets{"SELECT 1"}) {
+		t.Errorf("%v: remaining packets are %q", err, from)
 	}
 }
 
 func TestFileDrained(t *testing.T) {
-	from := pieces{"abc", "def", "", "SELECT 1"}
+	from := fakePackets{"abc", "def", "", "SELECT 1"}
 	f := NewFile(&from)
 	if _, err := io.ReadFull(f, make([]byte, 2)); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Drain(); err != nil || !slices.Equal(from, pieces{"SELECT 1"}) {
-		t.Errorf("%v: what follows the file is %q", err, from)
+	if err := f.Drain(); err != nil || !slices.Equal(from, fakePackets{"SELECT 1"}) {
+		t.Errorf("%v: remaining packets are %q", err, from)
 	}
-	cut := pieces{"abc"}
-	if err := NewFile(&cut).Drain(); !errors.Is(err, errGone) {
-		t.Errorf("a file that is cut off: %v", err)
+	truncated := fakePackets{"abc"}
+	if err := NewFile(&truncated).Drain(); !errors.Is(err, errGone) {
+		t.Errorf("truncated file: %v", err)
 	}
 }
 

@@ -6,27 +6,24 @@ import (
 	"strings"
 )
 
-// Batches of a load. Each is one INSERT, all or nothing.
+// Limits for one batch. Each batch is a single atomic INSERT.
 const (
 	batchRows  = 2000
 	batchBytes = 512 << 10
 )
 
-// Target says what the rows of a file become.
+// Target describes how the rows of a file map to a table.
 type Target struct {
 	Table   string   // as SQL text
-	Columns []string // as SQL text, in the order of the file's fields; "" for a field that is read and dropped
-	// Missing is what a row that is too short has in a column, as SQL text; "" is NULL. A server does not take the column's
-	// default then: it stores NULL where that is the default, else the type's zero. So does an INSERT IGNORE of a NULL or of an
-	// empty string. It is as long as Columns, or nil.
+	Columns []string // as SQL text, in field order; "" discards the field
+	// Missing holds, as SQL text, each column's value for rows with too few fields; "" means NULL. MySQL does not use the column default in this case. It stores NULL if the default is NULL, and the type's zero value otherwise. INSERT IGNORE of NULL or an empty string has the same effect. Missing is nil or as long as Columns.
 	Missing []string
-	Charset string // of the file, as servers name it
-	Replace bool   // rows replace those with the same key; otherwise, as with every LOAD DATA LOCAL, they are ignored
-	Skip    uint64 // lines at the beginning of the file
+	Charset string // MySQL name of the file's character set
+	Replace bool   // replace duplicates; by default LOAD DATA LOCAL ignores them
+	Skip    uint64 // leading lines to ignore
 }
 
-// Insert reads all rows and hands them to insert as statements. It returns how many rows it has read, also with an error,
-// which is the reader's or insert's own. The statement is insert's until it returns.
+// Insert reads all rows and passes them to insert as batched statements. It returns the number of rows read, even if the reader or insert fails, and returns their errors unwrapped. insert must not retain sql.
 func Insert(rows *Reader, t Target, insert func(sql []byte) error) (read uint64, err error) {
 	for range t.Skip {
 		if err := rows.SkipLine(); err != nil {
@@ -72,7 +69,7 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// head is the statement up to VALUES.
+// head returns the statement up to and including VALUES.
 func (t *Target) head() string {
 	verb := "INSERT IGNORE INTO "
 	if t.Replace {

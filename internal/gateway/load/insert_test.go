@@ -37,6 +37,6 @@ func TestInsert(t *testing.T) {
 	target.Skip = 0
 	refused := errors.New("refused")
 	if _, err := Insert(reader("1,x,2\n"), target, func([]byte) error { return refused }); !errors.Is(err, refused) {
-		t.Errorf("an error of the insert: %v", err)
+		t.Errorf("insert error was not returned: %v", err)
 	}
 }

@@ -1,8 +1,6 @@
-// Package load reads the file of a LOAD DATA as servers read it, row by row and field by field, and writes its values as
-// literals, for a table whose rows go to several servers. It asks one of them what the table's columns are.
+// Package loaddata implements LOAD DATA LOCAL for sharded tables. It parses the file into rows and fields as MySQL does and converts them to INSERT statements, using the column list from one of the servers.
 //
-// It does not ask the client for the file, plans nothing and inserts nothing. Rows of fixed width (fields
-// neither terminated nor enclosed) it does not read.
+// The caller requests the file from the client and executes the statements. Fixed-width rows (fields neither terminated nor enclosed) are not supported.
 package load
 
 import (
@@ -13,20 +11,20 @@ import (
 	"io"
 )
 
-// Format says how a file is divided; the fields are the clauses of the statement, with their defaults filled in.
+// Format holds the FIELDS and LINES clauses of the statement, with defaults filled in.
 type Format struct {
 	FieldsTerminated, FieldsEnclosed, FieldsEscaped string
 	LinesStarting, LinesTerminated                  string
 }
 
-// MaxRow bounds one row of a file, in bytes, as max_allowed_packet does for one row of an INSERT.
+// MaxRow limits the size of one row in bytes, as max_allowed_packet does for an INSERT.
 const MaxRow = 64 << 20
 
-// Errors of a Reader.
+// Errors returned by NewReader and Reader.
 var (
-	// ErrFixedWidth says that the format is one without separators.
-	ErrFixedWidth = errors.New("rows of fixed width (fields neither terminated nor enclosed)")
-	// ErrRowTooLarge says that a row is longer than MaxRow.
+	// ErrFixedWidth is returned for a format without field separators.
+	ErrFixedWidth = errors.New("fixed-width rows (fields neither terminated nor enclosed)")
+	// ErrRowTooLarge is returned for a row longer than MaxRow.
 	ErrRowTooLarge = errors.New("a row of the file is too large")
 )
 
@@ -36,36 +34,35 @@ type Field struct {
 	Null bool
 }
 
-// Reader divides a file into rows and fields (MySQL manual, "LOAD DATA Statement", field and line handling; the odd
-// cases as servers were seen to do them).
+// Reader splits a file into rows and fields. It follows "Field and Line Handling" under "LOAD DATA Statement" in the MySQL manual, and observed server behavior for edge cases.
 type Reader struct {
 	r                      *bufio.Reader
 	term, line, start      []byte
 	enclosed, escape       byte
 	hasEnclosed, hasEscape bool
-	marked                 [256]bool // bytes with which something may begin that is no data
+	special                [256]bool // first bytes of terminators, quotes and escapes
 	fields                 []Field
 	spans                  []span
 	buf                    []byte
-	allowed                int // bytes that a row may have without asking further
-	// Reserve is asked before a row takes more memory than any before it; nil: MaxRow is the only limit.
+	allowed                int // row size allowed without a further reservation
+	// Reserve is called before a row uses more memory than any earlier row. If it is nil, MaxRow is the only limit.
 	Reserve func(bytes int) error
 }
 
-// freeRow is how many bytes a row may have without asking.
-const freeRow = 256 << 10
+// unreservedRowBytes is the row size allowed without a memory reservation.
+const unreservedRowBytes = 256 << 10
 
 type span struct {
 	from, to int
 	null     bool
 }
 
-// NewReader reads a file of the format.
+// NewReader creates a Reader for a file in format f.
 func NewReader(in io.Reader, f Format) (*Reader, error) {
 	if f.FieldsTerminated == "" && f.FieldsEnclosed == "" {
 		return nil, ErrFixedWidth
 	}
-	r := &Reader{r: bufio.NewReaderSize(in, 64<<10), term: []byte(f.FieldsTerminated), line: []byte(f.LinesTerminated), start: []byte(f.LinesStarting), allowed: freeRow}
+	r := &Reader{r: bufio.NewReaderSize(in, 64<<10), term: []byte(f.FieldsTerminated), line: []byte(f.LinesTerminated), start: []byte(f.LinesStarting), allowed: unreservedRowBytes}
 	if f.FieldsEnclosed != "" {
 		r.enclosed, r.hasEnclosed = f.FieldsEnclosed[0], true
 	}
@@ -74,13 +71,13 @@ func NewReader(in io.Reader, f Format) (*Reader, error) {
 	}
 	for _, text := range []string{f.FieldsTerminated, f.LinesTerminated, f.FieldsEnclosed, f.FieldsEscaped} {
 		if text != "" {
-			r.marked[text[0]] = true
+			r.special[text[0]] = true
 		}
 	}
 	return r, nil
 }
 
-// Next returns the fields of the next row; they are valid until the call after. io.EOF ends the file.
+// Next returns the fields of the next row, which are valid until the next call. It returns io.EOF at the end of the file.
 func (r *Reader) Next() ([]Field, error) {
 	r.fields, r.spans, r.buf = r.fields[:0], r.spans[:0], r.buf[:0]
 	if err := r.skipStart(); err != nil {
@@ -96,7 +93,7 @@ func (r *Reader) Next() ([]Field, error) {
 			return nil, err
 		}
 		r.spans = append(r.spans, span{from, len(r.buf), null})
-		if err := r.room(len(r.buf) + len(r.spans)); err != nil {
+		if err := r.reserveRow(len(r.buf) + len(r.spans)); err != nil {
 			return nil, err
 		}
 		if last {
@@ -109,8 +106,8 @@ func (r *Reader) Next() ([]Field, error) {
 	return r.fields, nil
 }
 
-// room says whether a row may have n bytes.
-func (r *Reader) room(n int) error {
+// reserveRow checks that a row may grow to n bytes, reserving memory if necessary.
+func (r *Reader) reserveRow(n int) error {
 	if n <= r.allowed {
 		return nil
 	}
@@ -126,10 +123,10 @@ func (r *Reader) room(n int) error {
 	return nil
 }
 
-// SkipLine passes over one line, as IGNORE n LINES does: quotes have no meaning in it.
+// SkipLine skips one line, as IGNORE n LINES does. Quotes are not interpreted.
 func (r *Reader) SkipLine() error {
 	for n := 0; ; n++ {
-		if len(r.line) > 0 && r.at(r.line) {
+		if len(r.line) > 0 && r.consume(r.line) {
 			return nil
 		}
 		b, err := r.r.ReadByte()
@@ -144,7 +141,7 @@ func (r *Reader) SkipLine() error {
 	}
 }
 
-// skipStart drops everything up to and with LINES STARTING BY.
+// skipStart skips everything up to and including the LINES STARTING BY prefix.
 func (r *Reader) skipStart() error {
 	if len(r.start) == 0 {
 		return nil
@@ -164,8 +161,8 @@ func (r *Reader) skipStart() error {
 	}
 }
 
-// at says whether the text comes next, and takes it.
-func (r *Reader) at(text []byte) bool {
+// consume skips text if it comes next in the input, and reports whether it did.
+func (r *Reader) consume(text []byte) bool {
 	if len(text) == 0 {
 		return false
 	}
@@ -177,24 +174,24 @@ func (r *Reader) at(text []byte) bool {
 	return err == nil
 }
 
-// field appends one field to buf and says whether it was NULL and whether it ended the row.
+// field appends one field to r.buf and reports whether it is NULL and whether it is the last in its row.
 func (r *Reader) field() (null, last bool, err error) {
 	from := len(r.buf)
-	quoted := r.hasEnclosed && r.at([]byte{r.enclosed})
-	sawN := false // \N came, whatever else
+	quoted := r.hasEnclosed && r.consume([]byte{r.enclosed})
+	sawN := false // the field contains \N
 	for {
-		if err := r.room(len(r.buf)); err != nil {
+		if err := r.reserveRow(len(r.buf)); err != nil {
 			return false, false, err
 		}
-		if r.plain() {
+		if r.consumePlain() {
 			continue
 		}
 		if !quoted {
-			if r.at(r.line) {
+			if r.consume(r.line) {
 				last = true
 				break
 			}
-			if r.at(r.term) {
+			if r.consume(r.term) {
 				break
 			}
 		}
@@ -207,7 +204,7 @@ func (r *Reader) field() (null, last bool, err error) {
 			return false, false, err
 		}
 		if r.hasEscape && b == r.escape {
-			done, err := r.escaped(&sawN)
+			done, err := r.readEscape(&sawN)
 			if err != nil {
 				return false, false, err
 			}
@@ -216,11 +213,11 @@ func (r *Reader) field() (null, last bool, err error) {
 			}
 		}
 		if quoted && b == r.enclosed {
-			if r.at([]byte{r.enclosed}) {
+			if r.consume([]byte{r.enclosed}) {
 				r.buf = append(r.buf, b)
 				continue
 			}
-			if r.closes(&last) {
+			if r.isClosingQuote(&last) {
 				break
 			}
 		}
@@ -231,11 +228,11 @@ func (r *Reader) field() (null, last bool, err error) {
 	return null, last, nil
 }
 
-// plain takes those of the next bytes that are there already and can only be data, as far as the row has room and one more, and says whether there were any.
-func (r *Reader) plain() bool {
-	p, _ := r.r.Peek(min(r.r.Buffered(), max(0, r.allowed-len(r.buf))+1)) // what is buffered can be had
+// consumePlain copies buffered bytes up to the next special byte and reports whether there were any. It stops one byte past the allowed row size.
+func (r *Reader) consumePlain() bool {
+	p, _ := r.r.Peek(min(r.r.Buffered(), max(0, r.allowed-len(r.buf))+1)) // cannot fail for buffered bytes
 	n := 0
-	for n < len(p) && !r.marked[p[n]] {
+	for n < len(p) && !r.special[p[n]] {
 		n++
 	}
 	r.buf = append(r.buf, p[:n]...)
@@ -243,9 +240,8 @@ func (r *Reader) plain() bool {
 	return n > 0
 }
 
-// escaped handles what follows the escape character. It says no if that is the enclosing character too and stands for
-// itself here.
-func (r *Reader) escaped(sawN *bool) (bool, error) {
+// readEscape handles the byte after an escape character. It returns false if the escape character is also the quote character and does not act as an escape here.
+func (r *Reader) readEscape(sawN *bool) (bool, error) {
 	p, err := r.r.Peek(1)
 	if errors.Is(err, io.EOF) {
 		r.buf = append(r.buf, r.escape)
@@ -264,13 +260,13 @@ func (r *Reader) escaped(sawN *bool) (bool, error) {
 	return true, nil
 }
 
-// closes says whether the quote just read ends its field: a terminator or the end of the file follows.
-func (r *Reader) closes(last *bool) bool {
-	if r.at(r.line) {
+// isClosingQuote reports whether the quote just read ends its field, which is the case if a terminator or EOF follows.
+func (r *Reader) isClosingQuote(last *bool) bool {
+	if r.consume(r.line) {
 		*last = true
 		return true
 	}
-	if r.at(r.term) {
+	if r.consume(r.term) {
 		return true
 	}
 	if _, err := r.r.Peek(1); err != nil {
@@ -298,8 +294,7 @@ func unescape(c byte) byte {
 	return c
 }
 
-// AppendValue writes a value of a file as a literal of the character set that the file is in. It reads the same under
-// every sql_mode.
+// AppendValue appends v as a string literal in the file's character set. The literal has the same meaning under every sql_mode.
 func AppendValue(dst, v []byte, charset string) []byte {
 	for _, b := range v {
 		if b >= 0x80 || b == '\\' {

@@ -14,7 +14,7 @@ var (
 	csv  = Format{FieldsTerminated: ",", FieldsEnclosed: `"`, FieldsEscaped: "\\", LinesTerminated: "\n"}
 )
 
-// read returns a file's rows, a line per row: fields quoted, NULL bare.
+// read returns a file's rows, one per line, with all fields except NULL quoted.
 func read(t *testing.T, r *Reader) string {
 	t.Helper()
 	var b strings.Builder
@@ -52,7 +52,7 @@ func TestReader(t *testing.T) {
 		want string
 	}{
 		{"empty file", tabs, "", ""},
-		{"one row without end", tabs, "a\tb", "\"a\" \"b\"\n"},
+		{"row without terminator", tabs, "a\tb", "\"a\" \"b\"\n"},
 		{"rows", tabs, "a\tb\nc\td\n", "\"a\" \"b\"\n\"c\" \"d\"\n"},
 		{"empty line is one empty field", tabs, "a\n\nb\n", "\"a\"\n\"\"\n\"b\"\n"},
 		{"empty fields", tabs, "\t\t\n", "\"\" \"\" \"\"\n"},
@@ -125,11 +125,11 @@ func TestErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := r.Next(); !errors.Is(err, ErrRowTooLarge) {
-		t.Errorf("a row without end: %v", err)
+		t.Errorf("endless row: %v", err)
 	}
 }
 
-// zeros is a file without end.
+// zeros is an endless file.
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) {
@@ -154,7 +154,7 @@ func TestAppendValue(t *testing.T) {
 	}
 }
 
-// FuzzReader checks that a reader ends, whatever the file, and that its answers do not depend on how the bytes arrive.
+// FuzzReader checks that the reader terminates on any input and that its output does not depend on how the input is split into reads.
 func FuzzReader(f *testing.F) {
 	f.Add("a,b\n", ",", `"`, "\\", "", "\n")
 	f.Add(`"a""b",\N`, ",", `"`, `"`, "x", "\r\n")

@@ -11,10 +11,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// maxColumns is how many columns a table may have on either family of servers.
+// maxColumns is the maximum number of columns per table in MySQL and MariaDB.
 const maxColumns = 4096
 
-// FormatOf is how the statement says that its file is divided.
+// FormatOf returns the file format that the statement specifies.
 func FormatOf(st *parse.LoadDataStmt) Format {
 	return Format{
 		FieldsTerminated: st.FieldsTerminated, FieldsEnclosed: st.FieldsEnclosed, FieldsEscaped: st.FieldsEscaped,
@@ -22,8 +22,7 @@ func FormatOf(st *parse.LoadDataStmt) Format {
 	}
 }
 
-// TargetOf asks a server that has the table about the columns in the order of the file's fields, and about the character set
-// of the file: that of the database if the statement names none.
+// TargetOf queries a server for the table's columns, in field order, and determines the file's character set. The default is the database's character set.
 func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target, error) {
 	to := Target{Table: rewrite.Table(st.Table), Charset: strings.ToLower(st.Charset), Replace: st.Duplicate == "REPLACE", Skip: st.IgnoreLines}
 	if to.Charset == "" {
@@ -44,7 +43,7 @@ func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target
 	for _, c := range st.Columns {
 		names = append(names, c.Column.Name)
 	}
-	zero := map[string]bool{} // by lower-case name: the column may be NULL, but has another default
+	zero := map[string]bool{} // by lower-case name: nullable with a non-NULL default
 	for _, r := range rows {  // name, type, nullable, key, default, extra
 		if len(st.Columns) == 0 {
 			names = append(names, string(r[0]))
@@ -63,7 +62,7 @@ func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target
 	return to, nil
 }
 
-// isCharset says whether the word can be the name of a character set: it becomes part of a statement's text.
+// isCharset reports whether name is safe to embed in SQL as a character set name.
 func isCharset(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') })
 }

@@ -1,7 +1,4 @@
-// Package plancache holds the plans of statements by their shape, so that a statement that was seen before is neither parsed
-// nor planned.
-//
-// It makes no plans, and does not look into them: whether a plan fits a text is the plan's own business.
+// Package plancache caches plans by statement fingerprint, so that a repeated statement is neither parsed nor planned again. The caller must still check that a cached plan fits the statement's literals.
 package plancache
 
 import (
@@ -14,12 +11,12 @@ import (
 
 // Key identifies a plan within one snapshot of the topology.
 type Key struct {
-	Shape parse.Shape
-	Scope *route.Scope // interned
-	Mode  parse.Mode
+	Fingerprint parse.Digest
+	Scope       *route.Scope // interned
+	Mode        parse.Mode
 }
 
-// Entry is a cached plan, or a statement of the session's own (BEGIN, COMMIT, ...) that has no slots. Immutable.
+// Entry is a cached plan, or a parsed statement without literals that the session handles itself (BEGIN, COMMIT, ...). It is immutable.
 type Entry struct {
 	Plan *plan.Plan
 	Stmt parse.Statement
@@ -30,24 +27,24 @@ const (
 	cachePerShard = 2048 // 16 x 2,048 plans of about 2 KB: 64 MB at the very most
 )
 
-// Cache holds plans by shape. It is emptied when the topology or a vschema changes. Safe for concurrent use.
+// Cache holds plans by fingerprint. It is invalidated when the topology or a vschema changes. It is safe for concurrent use.
 type Cache struct {
 	shards [cacheShards]cacheShard
 }
 
-// cacheShard is a part of the cache with a lock of its own.
+// cacheShard is a partition of the cache with its own lock.
 type cacheShard struct {
 	mu      sync.RWMutex
 	version uint64
 	m       map[Key]*Entry
 }
 
-// New makes an empty cache.
+// New creates an empty cache.
 func New() *Cache { return &Cache{} }
 
-// Get returns the entry of a key in the snapshot of the version, nil if there is none.
+// Get returns the entry for k at the given snapshot version, or nil.
 func (c *Cache) Get(k Key, version uint64) *Entry {
-	sh := &c.shards[k.Shape.Lo%cacheShards]
+	sh := &c.shards[k.Fingerprint.Lo%cacheShards]
 	sh.mu.RLock()
 	if sh.version != version {
 		sh.mu.RUnlock()
@@ -58,10 +55,9 @@ func (c *Cache) Get(k Key, version uint64) *Entry {
 	return e
 }
 
-// Put keeps an entry. One for a version before the cache's own is dropped; one for a later version empties that part of the
-// cache first.
+// Put stores an entry. An entry for an older snapshot version is ignored. An entry for a newer version first clears its partition.
 func (c *Cache) Put(k Key, version uint64, e *Entry) {
-	sh := &c.shards[k.Shape.Lo%cacheShards]
+	sh := &c.shards[k.Fingerprint.Lo%cacheShards]
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
 	if version < sh.version {
@@ -71,7 +67,7 @@ func (c *Cache) Put(k Key, version uint64, e *Entry) {
 		sh.version, sh.m = version, make(map[Key]*Entry, 64)
 	}
 	if len(sh.m) >= cachePerShard {
-		for old := range sh.m { // any one: the map's order is as good as random
+		for old := range sh.m { // map iteration order gives random eviction
 			delete(sh.m, old)
 			if len(sh.m) < cachePerShard*7/8 {
 				break
@@ -81,7 +77,7 @@ func (c *Cache) Put(k Key, version uint64, e *Entry) {
 	sh.m[k] = e
 }
 
-// Len returns how many plans are held.
+// Len returns the number of cached plans.
 func (c *Cache) Len() int {
 	n := 0
 	for i := range c.shards {

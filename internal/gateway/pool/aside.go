@@ -9,38 +9,36 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// maxAside is how many connections a pool keeps beside its limit for Aside. Its statements take a millisecond, so eight
-// serve thousands a second.
-const maxAside = 8
+// maxOverflowConns is the number of connections beyond the pool limit that ExecOverflow may use. Its statements take about a millisecond, so eight connections handle thousands per second.
+const maxOverflowConns = 8
 
-// asideStep is how long each of them waits before it asks a server again that is full: together they ask once in a fullStep.
-const asideStep = maxAside * fullStep
+// overflowRetryDelay is the delay before an overflow connection redials a server that is at its connection limit. Together they dial once per fullRetryDelay.
+const overflowRetryDelay = maxOverflowConns * fullRetryDelay
 
-// aside is the set of connections for Aside.
-type aside struct {
+// overflowSet holds the connections for ExecOverflow.
+type overflowSet struct {
 	slots chan struct{}
-	idle  []asideConn // the most recently used last; guarded by the pool's lock
+	idle  []overflowConn // most recently used last; guarded by Pool.mu
 }
 
-type asideConn struct {
+type overflowConn struct {
 	*client.Conn
-	at time.Time
+	idleAt time.Time
 }
 
-// Aside runs one statement in a transaction of its own, on a connection beside the pool's limit. It is for those who hold a
-// connection already: if all of them waited for a second one of the same set, none would ever get it.
-func (p *Pool) Aside(ctx context.Context, sql []byte) (wire.OK, error) {
+// ExecOverflow runs one autocommit statement on a connection outside the pool limit. It is for callers that already hold a pooled connection, which could deadlock if they all waited for a second one.
+func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	timer := time.NewTimer(p.cfg.Wait)
 	defer timer.Stop()
 	select {
-	case p.aside.slots <- struct{}{}:
-		defer func() { <-p.aside.slots }()
+	case p.overflow.slots <- struct{}{}:
+		defer func() { <-p.overflow.slots }()
 	case <-timer.C:
-		return wire.OK{}, fmt.Errorf("%w: %d beside the pool of %s for %s", ErrExhausted, maxAside, p.Addr(), p.cfg.Wait)
+		return wire.OK{}, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s", ErrExhausted, maxOverflowConns, p.Addr(), p.cfg.Wait)
 	case <-ctx.Done():
 		return wire.OK{}, ctx.Err()
 	}
-	c, err := p.takeAside(ctx, timer.C)
+	c, err := p.getOverflow(ctx, timer.C)
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -50,14 +48,14 @@ func (p *Pool) Aside(ctx context.Context, sql []byte) (wire.OK, error) {
 		err = rows.Close()
 		ok = rows.OK()
 	}
-	p.putAside(c)
+	p.putOverflow(c)
 	return ok, err
 }
 
-// takeAside returns an idle connection that the server has not closed, or a new one. If the server is full it waits until late.
-func (p *Pool) takeAside(ctx context.Context, late <-chan time.Time) (*client.Conn, error) {
+// getOverflow returns a live idle overflow connection or dials a new one. If the server is at its connection limit, it retries until timeout fires.
+func (p *Pool) getOverflow(ctx context.Context, timeout <-chan time.Time) (*client.Conn, error) {
 	for {
-		c, err := p.idleAside()
+		c, err := p.idleOverflow()
 		if c != nil || err != nil {
 			return c, err
 		}
@@ -66,35 +64,35 @@ func (p *Pool) takeAside(ctx context.Context, late <-chan time.Time) (*client.Co
 		if err == nil {
 			return c, nil
 		}
-		if !serverFull(err) {
+		if !isTooManyConnections(err) {
 			return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
 		}
 		p.refused.Add(1)
 		select {
-		case <-time.After(asideStep):
-		case <-late:
-			return nil, fmt.Errorf("%w: %s for %s: %v", ErrFull, p.Addr(), p.cfg.Wait, err)
+		case <-time.After(overflowRetryDelay):
+		case <-timeout:
+			return nil, fmt.Errorf("%w: server %s, waited %s: %v", ErrFull, p.Addr(), p.cfg.Wait, err)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// idleAside returns an idle connection that the server has not closed, or nil.
-func (p *Pool) idleAside() (*client.Conn, error) {
+// idleOverflow returns an idle connection that the server has not closed, or nil.
+func (p *Pool) idleOverflow() (*client.Conn, error) {
 	for {
 		p.mu.Lock()
 		if p.closed {
 			p.mu.Unlock()
 			return nil, ErrClosed
 		}
-		n := len(p.aside.idle)
+		n := len(p.overflow.idle)
 		if n == 0 {
 			p.mu.Unlock()
 			return nil, nil
 		}
-		c := p.aside.idle[n-1]
-		p.aside.idle = p.aside.idle[:n-1]
+		c := p.overflow.idle[n-1]
+		p.overflow.idle = p.overflow.idle[:n-1]
 		p.mu.Unlock()
 		if c.Wire().CheckIdle() == nil {
 			return c.Conn, nil
@@ -103,29 +101,29 @@ func (p *Pool) idleAside() (*client.Conn, error) {
 	}
 }
 
-func (p *Pool) putAside(c *client.Conn) {
+func (p *Pool) putOverflow(c *client.Conn) {
 	p.mu.Lock()
 	keep := !p.closed && !c.Broken()
 	if keep {
-		p.aside.idle = append(p.aside.idle, asideConn{c, time.Now()})
+		p.overflow.idle = append(p.overflow.idle, overflowConn{c, time.Now()})
 	}
 	p.mu.Unlock()
 	if !keep {
-		_ = c.Close() // nothing more is asked of it
+		_ = c.Close() // the connection is being discarded
 	}
 }
 
-// reapAside closes what was not used since a moment.
-func (p *Pool) reapAside(since time.Time) {
+// reapOverflow closes overflow connections that were last used before since.
+func (p *Pool) reapOverflow(since time.Time) {
 	p.mu.Lock()
 	n := 0
-	for n < len(p.aside.idle) && p.aside.idle[n].at.Before(since) {
+	for n < len(p.overflow.idle) && p.overflow.idle[n].idleAt.Before(since) {
 		n++
 	}
-	old := append([]asideConn(nil), p.aside.idle[:n]...)
-	p.aside.idle = append(p.aside.idle[:0], p.aside.idle[n:]...)
+	old := append([]overflowConn(nil), p.overflow.idle[:n]...)
+	p.overflow.idle = append(p.overflow.idle[:0], p.overflow.idle[n:]...)
 	p.mu.Unlock()
 	for _, c := range old {
-		_ = c.Close() // nothing more is asked of it
+		_ = c.Close() // the connection is being discarded
 	}
 }

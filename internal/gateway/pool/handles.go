@@ -5,11 +5,10 @@ import (
 	"time"
 )
 
-// The idle check needs the time of each return of a connection to about a tenth of a second. Reading the clock costs
-// about 50 ns, which is cheap enough to need no shared state.
+// coarseNow returns the time for the idle check, which needs a precision of only about 100 ms. Reading the clock takes about 50 ns, so no shared cached clock is needed.
 func coarseNow() time.Time { return time.Now() }
 
-// handles are the prepared statements of one connection: statement to the server's id, with a limit. The oldest goes first.
+// handles is one connection's bounded cache of prepared statement IDs. The oldest entry is evicted first.
 type handles struct {
 	max   int
 	byKey map[*Statement]*handle
@@ -18,18 +17,17 @@ type handles struct {
 
 type handle struct{ id uint32 }
 
-// Statement is the identity of a prepared text that sessions share. Two sessions that prepare one text in one keyspace
-// under one mode share it, so that a connection prepares it once.
+// Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL in the same keyspace and mode share a Statement, so each connection prepares it only once.
 type Statement struct {
 	SQL  string
-	uses atomic.Int64
+	refs atomic.Int64
 }
 
-// Retain counts a user; Drop takes one away and says whether it was the last.
-func (s *Statement) Retain() { s.uses.Add(1) }
+// Retain increments the reference count.
+func (s *Statement) Retain() { s.refs.Add(1) }
 
-// Drop takes a user away and says whether it was the last.
-func (s *Statement) Drop() bool { return s.uses.Add(-1) <= 0 }
+// Release decrements the reference count and reports whether it reached zero.
+func (s *Statement) Release() bool { return s.refs.Add(-1) <= 0 }
 
 func newHandles(max int) handles {
 	if max <= 0 {
@@ -51,9 +49,8 @@ func (c *Conn) Handle(s *Statement) (uint32, bool) {
 	return 0, false
 }
 
-// Keep remembers the server's id of a statement that the caller has prepared on this connection. When the limit is
-// passed it returns the id of one to close.
-func (c *Conn) Keep(s *Statement, id uint32) (evicted uint32, evict bool) {
+// CacheHandle stores the server's ID for a statement that the caller has prepared on this connection. If the cache is full, it returns an evicted ID, which the caller must close.
+func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool) {
 	h := &c.handles
 	if h.byKey == nil {
 		h.byKey = make(map[*Statement]*handle, 8)
@@ -69,8 +66,8 @@ func (c *Conn) Keep(s *Statement, id uint32) (evicted uint32, evict bool) {
 	return evicted, evict
 }
 
-// Forget drops the handle of a statement, after the server said that it does not know it.
-func (c *Conn) Forget(s *Statement) {
+// RemoveHandle removes a statement's handle from the cache, for example after the server reported it as unknown.
+func (c *Conn) RemoveHandle(s *Statement) {
 	h := &c.handles
 	if _, ok := h.byKey[s]; !ok {
 		return

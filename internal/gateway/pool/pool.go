@@ -1,12 +1,8 @@
-// Package pool keeps bounded sets of connections from the gateway to one server each, and hands them out last in,
-// first out, so that few connections stay warm and the rest end.
+// Package pool implements the gateway's bounded connection pools, one per server. Connections are reused in LIFO order, so that a few stay warm and the rest time out.
 //
-// A connection has a class (protocol options that bytes depend on and that cannot change after login) and settings
-// (session variables, character set, database) that can. Asking for a connection names both: one that already has
-// them is preferred, one that has others is changed, and a new one is opened only below the limit.
+// A connection has a class and settings. The class consists of protocol options that affect the wire format and cannot change after login. The settings (session variables, character set, database) can change. Get prefers an idle connection that matches both. Otherwise it opens a new connection if the pool is below its limit, or reconfigures an idle one.
 //
-// It does not know shards, transactions or retries, and it never sends a statement of its own but to set a session up,
-// to kill one, and to ask whether the server takes writes.
+// The pool itself sends statements only to apply settings, to kill a statement and to check read_only.
 package pool
 
 import (
@@ -25,43 +21,41 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// Class is the part of a connection's protocol that the forwarded bytes depend on.
+// Class is the set of protocol options that affect the bytes forwarded to a client.
 type Class uint8
 
 // Bits of a Class.
 const (
 	DeprecateEOF Class = 1 << iota // results end in an OK packet, without an EOF after the columns
 	SessionTrack                   // OK packets carry length-encoded info and state changes
-	FoundRows                      // affected rows of an UPDATE are the matched ones
+	FoundRows                      // UPDATE reports matched rather than changed rows
 	classes      = 1 << 3
 )
 
-// Settings are the session state that a connection must have. They are interned by Settings.With and friends of the
-// caller, so that equal settings are the same pointer. The nil pointer is the state right after login.
+// Settings is the session state that a connection must have. The caller interns Settings, so equal settings have the same pointer. nil is the state right after login.
 type Settings struct {
 	// SQL is one SET statement that brings a freshly reset connection into this state.
 	SQL string
-	// Fingerprint identifies the settings in logs.
+	// Key identifies the settings in logs.
 	Key string
 }
 
-// Errors of Get.
+// Errors returned by Get.
 var (
-	// ErrClosed says that the pool was closed.
+	// ErrClosed means that the pool was closed.
 	ErrClosed = errors.New("pool is closed")
-	// ErrExhausted says that all connections were in use for the whole waiting time.
+	// ErrExhausted means that all connections stayed in use until the timeout.
 	ErrExhausted = errors.New("all connections to the server are in use")
-	// ErrFull says that the server had as many connections as it takes, for the whole waiting time. What the server said is in the text
-	// only: it is about the gateway's login and no answer to a statement.
-	ErrFull = errors.New("the server takes no more connections")
+	// ErrFull means that the server stayed at its connection limit until the timeout. The server's error is included only as text, because it concerns the gateway's login and must not be mistaken for a statement's response.
+	ErrFull = errors.New("the server has too many connections")
 )
 
-// Config says how a pool opens and keeps connections.
+// Config configures a Pool.
 type Config struct {
-	Dial client.Config // address, account and database; the class's options are filled in
+	Dial client.Config // address, account and database; the pool sets the class options
 	// Max is how many connections may be open at once, in use and idle.
 	Max int
-	// Wait is how long Get waits for one when all are in use, or the server takes no more.
+	// Wait is how long Get waits when all connections are in use or the server is at its connection limit.
 	Wait time.Duration
 	// IdleTimeout is how long an unused connection stays open.
 	IdleTimeout time.Duration
@@ -69,11 +63,11 @@ type Config struct {
 	MaxHandles int
 }
 
-// Stats is a reading of a pool.
+// Stats is a snapshot of a pool's counters.
 type Stats struct {
 	Open, Idle, Waiting    int
 	Dials, Waits, Timeouts uint64
-	Refused                uint64 // dials that the server refused because it was full
+	Refused                uint64 // dials rejected because of the server's connection limit
 	Resets, StaleDiscarded uint64
 }
 
@@ -93,35 +87,35 @@ type Pool struct {
 	cfg       Config
 	recordKey []byte
 
-	mu      sync.Mutex
-	stacks  []*stack // few: one per class and settings in use
-	open    int
-	idle    int
-	waiters []chan grant // first in, first out
-	full    bool         // the server took no more connections: one of those who want one tries again, or is told to
-	all     map[*Conn]struct{}
-	closed  bool
-	killers chan struct{} // bounds the connections beside the limit that KILL uses
-	aside   aside
+	mu        sync.Mutex
+	stacks    []*stack // few: one per class and settings in use
+	open      int
+	idle      int
+	waiters   []chan grant // first in, first out
+	full      bool         // the server is at its connection limit; one waiter probes it
+	all       map[*Conn]struct{}
+	closed    bool
+	killSlots chan struct{} // limits the additional connections used for KILL
+	overflow  overflowSet
 
 	dials, waits, timeouts, refused, resets, stale atomic.Uint64
 }
 
-// New makes a pool. It opens nothing.
+// New creates a pool. Connections are opened on demand.
 func New(cfg Config) *Pool {
-	return &Pool{cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{}, killers: make(chan struct{}, maxKillers), aside: aside{slots: make(chan struct{}, maxAside)}}
+	return &Pool{cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{}, killSlots: make(chan struct{}, maxKillConns), overflow: overflowSet{slots: make(chan struct{}, maxOverflowConns)}}
 }
 
-// maxKillers is how many connections a pool opens beyond its limit at once, to kill statements when all others are busy.
-const maxKillers = 4
+// maxKillConns is the number of connections beyond the pool limit that may be open at once to send KILL.
+const maxKillConns = 4
 
 // Addr returns the server's address.
 func (p *Pool) Addr() string { return p.cfg.Dial.Addr }
 
-// Max returns how many connections the pool may have.
+// Max returns the pool's connection limit.
 func (p *Pool) Max() int { return p.cfg.Max }
 
-// Conn is a connection on loan. It is not safe for concurrent use, but for Kill.
+// Conn is a connection checked out from a pool. Except for Kill, it is not safe for concurrent use.
 type Conn struct {
 	*client.Conn
 	pool     *Pool
@@ -130,16 +124,15 @@ type Conn struct {
 	db       string
 	idleAt   time.Time
 	handles  handles
-	// Dirty says that the session state is not what settings say: the connection is reset before it is used again.
+	// Dirty means that the session state may differ from the settings, so the connection is reset before reuse.
 	Dirty bool
-	// Struck says that a kill may still be on its way: the connection is closed when it comes back, or the kill might hit another's statement.
-	Struck bool
-	// KillHard says that the statement now running is to be stopped with its connection: a MariaDB goes on to wait for a replica with an
-	// autocommit write whatever KILL QUERY says, and its client is not to wait with it.
-	KillHard atomic.Bool
-	writable bool        // its server took writes when it was asked on this connection
-	gone     bool        // closed, its place given back
-	cut      atomic.Bool // it belongs to a reign that is over
+	// KillPending means that a KILL may still be in flight. The connection is closed on release, so that the KILL cannot hit another session's statement.
+	KillPending bool
+	// KillHard means that the running statement must be stopped by killing its connection. In MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync ACK.
+	KillHard    atomic.Bool
+	writable    bool        // read_only was off when checked on this connection
+	discarded   bool        // closed, and its slot released
+	invalidated atomic.Bool // opened during a primary term that has ended
 }
 
 // Class returns the connection's class.
@@ -148,58 +141,57 @@ func (c *Conn) Class() Class { return c.class }
 // Pool returns the pool that the connection belongs to.
 func (c *Conn) Pool() *Pool { return c.pool }
 
-// Settings returns the state that the connection has.
+// Settings returns the connection's current settings.
 func (c *Conn) Settings() *Settings { return c.settings }
 
-// Writable asks the server whether it takes writes, unless it said so on this connection before: whoever closes a server
-// to writes ends the connections that it has, so one on which it did stays with an open server or is lost.
+// Writable reports whether the server accepts writes. A positive result is cached on the connection. This is safe because fencing a server also kills its connections.
 func (c *Conn) Writable(ctx context.Context) (bool, error) {
 	if c.writable {
 		return true, nil
 	}
-	// A session's sql_select_limit may be 0; a LIMIT of the statement's own wins.
+	// The session's sql_select_limit may be 0. An explicit LIMIT overrides it.
 	_, rows, err := c.QueryAll(ctx, "SELECT @@GLOBAL.read_only LIMIT 1")
 	if err != nil {
-		return false, fmt.Errorf("ask %s whether it takes writes: %w", c.pool.Addr(), err)
+		return false, fmt.Errorf("check read_only on %s: %w", c.pool.Addr(), err)
 	}
 	if len(rows) != 1 || len(rows[0]) != 1 {
-		return false, fmt.Errorf("ask %s whether it takes writes: %d rows came back", c.pool.Addr(), len(rows))
+		return false, fmt.Errorf("check read_only on %s: unexpected result with %d rows", c.pool.Addr(), len(rows))
 	}
-	// Newer versions of MariaDB say OFF.
-	said := rows[0][0].String()
-	c.writable = said == "0" || strings.EqualFold(said, "OFF")
+	// Newer MariaDB versions return OFF instead of 0.
+	readOnly := rows[0][0].String()
+	c.writable = readOnly == "0" || strings.EqualFold(readOnly, "OFF")
 	return c.writable, nil
 }
 
-// RecordKey signs the records of transactions over several shards.
+// RecordKey returns the key that signs the redo records of multi-shard transactions.
 func (p *Pool) RecordKey() []byte { return p.recordKey }
 
-// Adopt says that the caller has brought the connection into the state s itself. Statements that were prepared there may mean something else under it: nobody else gets them.
-func (c *Conn) Adopt(s *Settings) {
+// MarkSettings records that the caller has applied s to the connection. Statements prepared earlier may have a different meaning under s, so a change marks the connection dirty to keep other sessions from reusing them.
+func (c *Conn) MarkSettings(s *Settings) {
 	c.Dirty = c.Dirty || c.settings != s
 	c.settings = s
 }
 
-// Get returns a connection of the class with the settings. It does not wait for the network when an idle one fits.
+// Get returns a connection with the given class and settings. If a matching connection is idle, no network round trip is needed.
 func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
 	var w waiter
 	for {
 		c, err := p.take(ctx, &w, class, settings)
 		if err == nil && c != nil && c.class != class {
-			// Options of the login cannot change: make room for a new one in its place.
+			// The class cannot change after login, so close the connection and reuse its slot.
 			c.closeOnly()
 			c = nil
 		}
 		if err == nil && c == nil {
 			c, err = p.dial(ctx, class, settings)
-			if serverFull(err) {
-				p.tryLater(&w, err)
+			if isTooManyConnections(err) {
+				p.markFull(&w, err)
 				continue
 			}
-			p.rest(&w, err != nil && ctx.Err() == nil)
+			p.endProbe(&w, err != nil && ctx.Err() == nil)
 			return c, err
 		}
-		p.rest(&w, false)
+		p.endProbe(&w, false)
 		if err != nil {
 			return nil, err
 		}
@@ -211,7 +203,7 @@ func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn,
 		if c.settings == settings && !c.Dirty {
 			return c, nil
 		}
-		if err := c.change(ctx, settings); err != nil {
+		if err := c.resetTo(ctx, settings); err != nil {
 			c.Discard()
 			var my *wire.MySQLError
 			if errors.As(err, &my) {
@@ -223,8 +215,7 @@ func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn,
 	}
 }
 
-// take returns an idle connection (of any class, the best fit first), or nil when the caller may dial: then a place
-// is reserved for it.
+// take returns the best matching idle connection, which may be of any class. A nil connection without an error means that a slot is reserved and the caller must dial.
 func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Settings) (*Conn, error) {
 	for {
 		p.mu.Lock()
@@ -232,11 +223,11 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 			p.mu.Unlock()
 			return nil, ErrClosed
 		}
-		if c := p.fitting(class, settings); c != nil {
+		if c := p.takeMatching(class, settings); c != nil {
 			p.mu.Unlock()
 			return c, nil
 		}
-		if p.open < p.cfg.Max && (!p.full || w.due) {
+		if p.open < p.cfg.Max && (!p.full || w.probeDue) {
 			p.open++
 			p.mu.Unlock()
 			return nil, nil
@@ -249,14 +240,14 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 		p.waiters = append(p.waiters, ch)
 		p.mu.Unlock()
 		g, err := p.await(ctx, w, ch)
-		if err != nil || g.conn != nil || g.place {
+		if err != nil || g.conn != nil || g.slot {
 			return g.conn, err
 		}
 	}
 }
 
-// fitting takes the most recently used connection of the class with the settings. The caller holds the lock.
-func (p *Pool) fitting(class Class, settings *Settings) *Conn {
+// takeMatching removes and returns the most recently used idle connection with the given class and settings. The caller must hold p.mu.
+func (p *Pool) takeMatching(class Class, settings *Settings) *Conn {
 	for _, st := range p.stacks {
 		if st.key.class != class || st.key.settings != settings {
 			continue
@@ -274,7 +265,7 @@ func (p *Pool) fitting(class Class, settings *Settings) *Conn {
 	return nil
 }
 
-// steal takes the longest unused connection, of the same class if there is one. The caller holds the lock.
+// steal removes and returns a least recently used idle connection, preferably of the given class. The caller must hold p.mu.
 func (p *Pool) steal(class Class) *Conn {
 	var best *stack
 	for _, st := range p.stacks {
@@ -294,7 +285,7 @@ func (p *Pool) steal(class Class) *Conn {
 	return c
 }
 
-// dial opens a connection in a place that take has reserved.
+// dial opens a connection in a slot that take has reserved.
 func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
 	cfg := p.cfg.Dial
 	cfg.DeprecateEOF = class&DeprecateEOF != 0
@@ -303,7 +294,7 @@ func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn
 	p.dials.Add(1)
 	cc, err := client.Dial(ctx, cfg)
 	if err != nil {
-		p.leave()
+		p.releaseSlot()
 		return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
 	}
 	c := &Conn{Conn: cc, pool: p, class: class, db: cfg.Database, handles: newHandles(p.cfg.MaxHandles)}
@@ -319,13 +310,12 @@ func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn
 	return c, nil
 }
 
-// Put takes a connection back. The next one to use it finds it as it is, so the caller must have read every answer. One
-// that broke, or that a kill may hit, is discarded.
+// Put returns a connection to the pool. The caller must have read every response, because the connection is reused as is. A connection that is broken, invalidated or has a pending KILL is discarded.
 func (p *Pool) Put(c *Conn) {
-	if c.gone {
+	if c.discarded {
 		return
 	}
-	if c.Broken() || c.Struck || c.cut.Load() {
+	if c.Broken() || c.KillPending || c.invalidated.Load() {
 		c.Discard()
 		return
 	}
@@ -337,7 +327,7 @@ func (p *Pool) Put(c *Conn) {
 		return
 	}
 	if len(p.waiters) > 0 {
-		ch := p.first()
+		ch := p.popWaiter()
 		p.mu.Unlock()
 		ch <- grant{conn: c}
 		return
@@ -357,20 +347,20 @@ func (p *Pool) Put(c *Conn) {
 	p.mu.Unlock()
 }
 
-// leave gives a reserved place back. Nobody is told of it while the server is full: the one who tries again finds out.
-func (p *Pool) leave() {
+// releaseSlot frees a slot or passes it to the first waiter. While the server is at its connection limit no waiter is woken, because the probing waiter will find the free slot.
+func (p *Pool) releaseSlot() {
 	p.mu.Lock()
 	if len(p.waiters) > 0 && !p.closed && !p.full {
-		ch := p.first()
+		ch := p.popWaiter()
 		p.mu.Unlock()
-		ch <- grant{place: true}
+		ch <- grant{slot: true}
 		return
 	}
 	p.open--
 	p.mu.Unlock()
 }
 
-// Reap closes connections that were not used for the idle time, and forgets empty stacks. The owner calls it now and then.
+// Reap closes connections that have exceeded the idle timeout and removes empty stacks. The pool's owner must call it periodically.
 func (p *Pool) Reap(now time.Time) {
 	var old []*Conn
 	p.mu.Lock()
@@ -393,38 +383,36 @@ func (p *Pool) Reap(now time.Time) {
 	for _, c := range old {
 		c.Discard()
 	}
-	p.reapAside(now.Add(-p.cfg.IdleTimeout))
+	p.reapOverflow(now.Add(-p.cfg.IdleTimeout))
 }
 
-// DropIdle closes all idle connections: after the server behind the address changed.
+// DropIdle closes all idle connections, for example after the server at the address has changed.
 func (p *Pool) DropIdle() { p.Reap(time.Now().Add(1000 * time.Hour)) }
 
-// answerTime is how long Cut leaves connections open for answers that are under way: a server that was fenced refuses a
-// statement within milliseconds, and who is cut off in the middle cannot know that it had no effect.
-const answerTime = 200 * time.Millisecond
+// invalidateGracePeriod is how long Invalidate keeps connections open for in-flight responses. A fenced server rejects a statement within milliseconds. Without that response, the client could not know that the statement had no effect.
+const invalidateGracePeriod = 200 * time.Millisecond
 
-// Cut ends all connections that are open now, and the pool stays usable: they belong to a reign that is over, and their server
-// may not know it yet. Nothing more is sent on them; who still waits for an answer after a moment finds the connection lost.
-func (p *Pool) Cut() {
+// Invalidate closes all current connections after a primary term has ended, which the server may not know yet. The pool remains usable. Nothing more can be sent on the old connections, and pending reads fail after invalidateGracePeriod.
+func (p *Pool) Invalidate() {
 	p.mu.Lock()
-	lost := make([]*Conn, 0, len(p.all))
+	conns := make([]*Conn, 0, len(p.all))
 	for c := range p.all {
-		c.cut.Store(true)
-		lost = append(lost, c)
+		c.invalidated.Store(true)
+		conns = append(conns, c)
 	}
 	p.mu.Unlock()
 	p.DropIdle()
-	for _, c := range lost {
-		_ = c.Silence() // it may be closed already
+	for _, c := range conns {
+		_ = c.CloseWrite() // it may be closed already
 	}
-	time.AfterFunc(answerTime, func() {
-		for _, c := range lost {
+	time.AfterFunc(invalidateGracePeriod, func() {
+		for _, c := range conns {
 			_ = c.Kill() // it may be closed already
 		}
 	})
 }
 
-// Close closes the idle connections and refuses further ones; those on loan are closed when they come back.
+// Close closes the idle connections and rejects further requests. Connections in use are closed when they are released.
 func (p *Pool) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -437,7 +425,7 @@ func (p *Pool) Close() {
 	p.DropIdle()
 }
 
-// Stats returns a reading.
+// Stats returns the current counters.
 func (p *Pool) Stats() Stats {
 	p.mu.Lock()
 	s := Stats{Open: p.open, Idle: p.idle, Waiting: len(p.waiters)}
@@ -448,17 +436,17 @@ func (p *Pool) Stats() Stats {
 	return s
 }
 
-// Release gives the connection back to its pool.
+// Release returns the connection to its pool.
 func (c *Conn) Release() { c.pool.Put(c) }
 
-// Discard closes the connection and gives its place back. Once is enough: further calls do nothing.
+// Discard closes the connection and frees its slot. It is idempotent.
 func (c *Conn) Discard() {
-	if c.gone {
+	if c.discarded {
 		return
 	}
-	c.gone = true
+	c.discarded = true
 	c.closeOnly()
-	c.pool.leave()
+	c.pool.releaseSlot()
 }
 
 func (c *Conn) closeOnly() {
@@ -468,12 +456,11 @@ func (c *Conn) closeOnly() {
 	_ = c.Conn.Close()
 }
 
-// Kill ends the statement that runs on a connection of the server, the connection too if hard. It uses a connection of
-// its own beside the pool's limit, so that it works when all are busy, and blocks until the server has answered.
+// Kill kills the statement on server connection id, or the whole connection if hard is set. It dials outside the pool limit, so it works when the pool is exhausted. It blocks until the server responds.
 func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	select {
-	case p.killers <- struct{}{}:
-		defer func() { <-p.killers }()
+	case p.killSlots <- struct{}{}:
+		defer func() { <-p.killSlots }()
 	case <-ctx.Done():
 		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
 	}
@@ -493,15 +480,15 @@ func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	_, err = cc.Exec(ctx, kill(uint64(id)))
 	var my *wire.MySQLError
 	if errors.As(err, &my) && my.Errno == errnoNoSuchThread {
-		return nil // it ended by itself
+		return nil // the connection has already ended
 	}
 	return err
 }
 
 const errnoNoSuchThread = 1094
 
-// change brings the connection from its settings to others.
-func (c *Conn) change(ctx context.Context, settings *Settings) error {
+// resetTo resets the connection and applies new settings.
+func (c *Conn) resetTo(ctx context.Context, settings *Settings) error {
 	c.pool.resets.Add(1)
 	if err := c.ResetConnection(ctx); err != nil {
 		return fmt.Errorf("reset connection to %s: %w", c.pool.Addr(), err)
@@ -511,30 +498,28 @@ func (c *Conn) change(ctx context.Context, settings *Settings) error {
 	return c.apply(ctx, settings)
 }
 
-// apply sets a connection up that is as after login. A reset leaves the server's default character set, so the base
-// state names one too.
+// apply applies settings to a new or freshly reset connection. A reset restores the server's default character set, so a character set is applied even for nil settings.
 func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 	sql := baseSQL
 	if settings != nil {
 		sql = settings.SQL
 	}
 	if _, err := c.Exec(ctx, sql); err != nil {
-		return fmt.Errorf("set session of connection to %s: %w", c.pool.Addr(), err)
+		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings
 	return nil
 }
 
-// baseSQL restores what COM_RESET_CONNECTION changes on MySQL: the character set falls back to the server's default there.
+// baseSQL restores the character set, which COM_RESET_CONNECTION resets to the server default in MySQL.
 const baseSQL = "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"
 
-// checkAfter is how long a connection may lie idle before it is looked at for a close by the server: a look costs a system call,
-// which busy connections do without.
-const checkAfter = 5 * time.Millisecond
+// idleCheckThreshold is the idle time after which Get checks whether the server has closed a connection. The check costs a system call, so busy connections skip it.
+const idleCheckThreshold = 5 * time.Millisecond
 
-// stale says whether the server has closed the connection, or sent something that nobody asked for.
+// stale reports whether the server has closed the connection or sent unsolicited data.
 func (c *Conn) stale() bool {
-	if coarseNow().Sub(c.idleAt) < checkAfter {
+	if coarseNow().Sub(c.idleAt) < idleCheckThreshold {
 		return false
 	}
 	return c.Wire().CheckIdle() != nil

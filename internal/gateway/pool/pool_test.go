@@ -17,25 +17,25 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeServer logs clients in and answers OK to every command, but to statements that it was told to treat otherwise.
+// fakeServer accepts any login and responds with OK to every command, except for the statements configured with setFaults.
 type fakeServer struct {
 	addr string
 
-	mu      sync.Mutex
-	conns   map[net.Conn]bool
-	queries []string
-	logins  int
-	resets  int
-	closeOn string // a statement that closes the connection in place of an answer
-	errOn   string // a statement that is refused
-	most    int    // as many connections as it takes; 0: any number
-	refused int
-	lis     net.Listener
+	mu       sync.Mutex
+	conns    map[net.Conn]bool
+	queries  []string
+	logins   int
+	resets   int
+	closeOn  string // statement that closes the connection without a response
+	errOn    string // statement that returns an error
+	maxConns int    // connection limit; 0 means unlimited
+	refused  int
+	lis      net.Listener
 }
 
-type anybody struct{}
+type allowAll struct{}
 
-func (anybody) Account(string) (wire.Account, bool) { return wire.Account{}, true }
+func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, true }
 
 func newFake(t *testing.T) *fakeServer {
 	t.Helper()
@@ -52,7 +52,7 @@ func newFake(t *testing.T) *fakeServer {
 				return
 			}
 			f.mu.Lock()
-			full := f.most > 0 && len(f.conns) >= f.most
+			full := f.maxConns > 0 && len(f.conns) >= f.maxConns
 			if full {
 				f.refused++
 			} else {
@@ -74,7 +74,7 @@ func newFake(t *testing.T) *fakeServer {
 	return f
 }
 
-// refuse answers as servers do that have too many connections: with an error in place of a greeting.
+// refuse sends "Too many connections" instead of the initial handshake, as a real server does.
 func refuse(nc net.Conn) {
 	c := wire.NewConn(nc, 1<<20)
 	if c.WritePacket(wire.AppendErr(nil, &wire.MySQLError{Errno: 1040, State: "08004", Message: "Too many connections"})) == nil {
@@ -83,11 +83,11 @@ func refuse(nc net.Conn) {
 	_ = nc.Close() // likewise
 }
 
-// take says how many connections the server takes.
-func (f *fakeServer) take(most int) {
+// setMaxConns sets the server's connection limit.
+func (f *fakeServer) setMaxConns(limit int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.most = most
+	f.maxConns = limit
 }
 
 func (f *fakeServer) refusals() int {
@@ -96,7 +96,7 @@ func (f *fakeServer) refusals() int {
 	return f.refused
 }
 
-// dropAll closes every connection, as a server that dies.
+// dropAll closes every connection to simulate a server crash.
 func (f *fakeServer) dropAll() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,8 +105,8 @@ func (f *fakeServer) dropAll() {
 	}
 }
 
-// tell names the statements that are treated otherwise.
-func (f *fakeServer) tell(closeOn, errOn string) {
+// setFaults sets the statements that close the connection and that return an error.
+func (f *fakeServer) setFaults(closeOn, errOn string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closeOn, f.errOn = closeOn, errOn
@@ -147,7 +147,7 @@ func (f *fakeServer) serve(nc net.Conn) {
 	id := uint32(f.logins)
 	f.mu.Unlock()
 	cfg := &wire.ServerConfig{
-		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: anybody{},
+		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{},
 		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions |
 			wire.ClientDeprecateEOF | wire.ClientSessionTrack | wire.ClientFoundRows | wire.ClientConnectWithDB,
 	}
@@ -199,14 +199,14 @@ func get(t *testing.T, p *Pool, class Class, s *Settings) *Conn {
 	return c
 }
 
-// until waits for a condition that another goroutine brings about.
-func until(t *testing.T, what string, ok func() bool) {
+// waitFor polls until ok returns true.
+func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(10 * time.Second); !ok(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatalf("not within 10 s: %s", what)
+			t.Fatalf("timed out waiting for condition: %s", what)
 		}
 	}
 }
@@ -225,7 +225,7 @@ func TestLastInFirstOut(t *testing.T) {
 	a.Release()
 	b.Release()
 	if c := get(t, p, 0, nil); c != b {
-		t.Error("the connection used last is not given first")
+		t.Error("the most recently used connection was not returned first")
 	} else {
 		c.Release()
 	}
@@ -237,12 +237,12 @@ func TestLimitAndTimeout(t *testing.T) {
 	defer p.Close()
 	a, b := get(t, p, 0, nil), get(t, p, 0, nil)
 	if _, err := p.Get(t.Context(), 0, nil); !errors.Is(err, ErrExhausted) {
-		t.Fatalf("a third of two connections: %v", err)
+		t.Fatalf("Get on an exhausted pool: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := p.Get(ctx, 0, nil); !errors.Is(err, context.Canceled) {
-		t.Fatalf("waiting under an ended context: %v", err)
+		t.Fatalf("Get with a canceled context: %v", err)
 	}
 	wantStats(t, p, 2, 0)
 	if st := p.Stats(); st.Waiting != 0 || st.Timeouts != 1 {
@@ -271,10 +271,10 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 			if i%2 == 0 {
 				c.Release()
 			} else {
-				c.Discard() // the next one gets the place and dials
+				c.Discard() // the next waiter gets the slot and dials
 			}
 		})
-		until(t, "one more waits", func() bool { return p.Stats().Waiting == i+1 })
+		waitFor(t, "another waiter is queued", func() bool { return p.Stats().Waiting == i+1 })
 	}
 	held.Release()
 	wg.Wait()
@@ -295,7 +295,7 @@ func TestCloseWakesWaiters(t *testing.T) {
 		_, err := p.Get(context.Background(), 0, nil)
 		errs <- err
 	}()
-	until(t, "one waits", func() bool { return p.Stats().Waiting == 1 })
+	waitFor(t, "a waiter is queued", func() bool { return p.Stats().Waiting == 1 })
 	p.Close()
 	if err := <-errs; !errors.Is(err, ErrClosed) {
 		t.Errorf("a waiter of a closed pool got %v", err)
@@ -305,7 +305,7 @@ func TestCloseWakesWaiters(t *testing.T) {
 	}
 	held.Release()
 	wantStats(t, p, 0, 0)
-	until(t, "the server has no connection", func() bool { return f.live() == 0 })
+	waitFor(t, "the server has no connection", func() bool { return f.live() == 0 })
 }
 
 func TestSettingsAndClasses(t *testing.T) {
@@ -314,9 +314,9 @@ func TestSettingsAndClasses(t *testing.T) {
 	defer p.Close()
 	latin, ansi := &Settings{SQL: "SET NAMES latin1"}, &Settings{SQL: "SET sql_mode = 'ANSI'"}
 	a := get(t, p, 0, latin)
-	a.Keep(&Statement{SQL: "SELECT ?"}, 7)
+	a.CacheHandle(&Statement{SQL: "SELECT ?"}, 7)
 	a.Release()
-	b := get(t, p, 0, ansi) // below the limit: a new one
+	b := get(t, p, 0, ansi) // below the limit: opens a new connection
 	if b == a || f.seen(ansi.SQL) != 1 {
 		t.Error("a pool with room did not open a connection for other settings")
 	}
@@ -325,7 +325,7 @@ func TestSettingsAndClasses(t *testing.T) {
 		t.Error("a connection that has the settings was not used as it is")
 	}
 	a.Release()
-	c := get(t, p, 0, nil) // at the limit: the idle one is changed
+	c := get(t, p, 0, nil) // at the limit: resets the idle connection
 	if c != a || f.resetCount() != 1 || c.Settings() != nil || f.seen(baseSQL) != 1 {
 		t.Errorf("changed: same %v, %d resets, settings %v", c == a, f.resetCount(), c.Settings())
 	}
@@ -340,7 +340,7 @@ func TestSettingsAndClasses(t *testing.T) {
 	c.Release()
 	d := get(t, p, DeprecateEOF|FoundRows, nil)
 	if d == a || d.Caps()&wire.ClientDeprecateEOF == 0 || d.Caps()&wire.ClientFoundRows == 0 || a.Caps()&wire.ClientFoundRows != 0 {
-		t.Error("the class does not decide the options of the login")
+		t.Error("login capabilities do not match the class")
 	}
 	wantStats(t, p, 2, 0)
 	b.Release()
@@ -351,11 +351,11 @@ func TestSettingsAndClasses(t *testing.T) {
 func TestRefusedSettings(t *testing.T) {
 	f := newFake(t)
 	bad := &Settings{SQL: "SET sql_mode = 'x'"}
-	f.tell("", bad.SQL)
+	f.setFaults("", bad.SQL)
 	p := newPool(f, 1, time.Second)
 	defer p.Close()
 	get(t, p, 0, nil).Release()
-	for range 3 { // by a change, then by new connections
+	for range 3 { // first by a reset, then on new connections
 		var my *wire.MySQLError
 		if _, err := p.Get(t.Context(), 0, bad); !errors.As(err, &my) || my.Errno != 1231 {
 			t.Fatalf("refused settings: %v", err)
@@ -366,69 +366,69 @@ func TestRefusedSettings(t *testing.T) {
 
 func TestStaleAndBroken(t *testing.T) {
 	f := newFake(t)
-	f.tell("boom", "")
+	f.setFaults("boom", "")
 	p := newPool(f, 3, time.Second)
 	defer p.Close()
 	a := get(t, p, 0, nil)
 	if _, err := a.Exec(t.Context(), "boom"); err == nil {
 		t.Fatal("a statement whose connection broke has no error")
 	}
-	a.Release() // a caller that does not look
+	a.Release() // a caller that ignores the error
 	wantStats(t, p, 0, 0)
 
 	b := get(t, p, 0, nil)
 	b.Release()
-	b.idleAt = time.Now().Add(-checkAfter)
+	b.idleAt = time.Now().Add(-idleCheckThreshold)
 	f.dropAll()
-	until(t, "the close arrives", func() bool { return b.Wire().CheckIdle() != nil })
+	waitFor(t, "the close arrives", func() bool { return b.Wire().CheckIdle() != nil })
 	c := get(t, p, 0, nil)
 	if c == b || p.Stats().StaleDiscarded != 1 {
 		t.Error("a connection that the server closed was given out")
 	}
 	c.Discard()
-	c.Discard() // as when two levels of a caller clean up
+	c.Discard() // as if two layers both cleaned up
 	c.Release()
 	wantStats(t, p, 0, 0)
 }
 
-// TestCut: connections of a reign that is over end, idle or on loan, and the pool goes on with new ones.
-func TestCut(t *testing.T) {
+// TestInvalidate checks that both idle and checked-out connections are closed, and that the pool then opens new ones.
+func TestInvalidate(t *testing.T) {
 	f := newFake(t)
 	p := newPool(f, 3, time.Second)
 	defer p.Close()
-	loan, back, idle := get(t, p, 0, nil), get(t, p, 0, nil), get(t, p, 0, nil)
+	inUse, unused, idle := get(t, p, 0, nil), get(t, p, 0, nil), get(t, p, 0, nil)
 	idle.Release()
-	p.Cut()
+	p.Invalidate()
 	wantStats(t, p, 2, 0)
-	if _, err := loan.Exec(t.Context(), "SELECT 1"); err == nil {
-		t.Error("a connection on loan goes on")
+	if _, err := inUse.Exec(t.Context(), "SELECT 1"); err == nil {
+		t.Error("an invalidated connection is still usable")
 	}
-	loan.Release()
-	back.Release() // its holder noticed nothing
+	inUse.Release()
+	unused.Release() // its holder saw no error
 	wantStats(t, p, 0, 0)
 	c := get(t, p, 0, nil)
 	if _, err := c.Exec(t.Context(), "SELECT 1"); err != nil {
-		t.Errorf("a connection made since: %v", err)
+		t.Errorf("new connection after Invalidate: %v", err)
 	}
 	c.Release()
 	wantStats(t, p, 1, 1)
 }
 
-// TestCutWakesReader: a statement whose server stands still does not wait for it any longer.
-func TestCutWakesReader(t *testing.T) {
+// TestInvalidateWakesReader checks that Invalidate unblocks a statement that waits for a stalled server.
+func TestInvalidateWakesReader(t *testing.T) {
 	f := newFake(t)
 	p := newPool(f, 1, time.Second)
 	defer p.Close()
 	c := get(t, p, 0, nil)
 	done := make(chan error, 1)
-	f.mu.Lock() // the server takes the statement and answers nothing
+	f.mu.Lock() // the server reads the statement but does not respond
 	go func() {
 		_, err := c.Exec(context.WithoutCancel(t.Context()), "SELECT 1")
 		done <- err
 	}()
-	p.Cut()
+	p.Invalidate()
 	if err := <-done; err == nil {
-		t.Error("it got an answer")
+		t.Error("statement succeeded on an invalidated connection")
 	}
 	f.mu.Unlock()
 	c.Release()
@@ -455,7 +455,7 @@ func TestReap(t *testing.T) {
 	if len(p.stacks) != 0 {
 		t.Error("empty stacks are kept")
 	}
-	until(t, "the server has no connection", func() bool { return f.live() == 0 })
+	waitFor(t, "the server has no connection", func() bool { return f.live() == 0 })
 }
 
 func TestHandles(t *testing.T) {
@@ -466,9 +466,9 @@ func TestHandles(t *testing.T) {
 	var st [5]*Statement
 	for i := range st {
 		st[i] = &Statement{SQL: "s"}
-		old, evict := c.Keep(st[i], uint32(i+10))
+		old, evict := c.CacheHandle(st[i], uint32(i+10))
 		if evict != (i >= 3) || evict && old != uint32(i-3+10) {
-			t.Errorf("keeping %d closes %d, %v", i, old, evict)
+			t.Errorf("caching handle %d evicted %d, %v", i, old, evict)
 		}
 	}
 	if id, ok := c.Handle(st[4]); !ok || id != 14 {
@@ -477,8 +477,8 @@ func TestHandles(t *testing.T) {
 	if _, ok := c.Handle(st[0]); ok {
 		t.Error("a handle that was closed is still known")
 	}
-	c.Forget(st[3])
-	c.Forget(st[3])
+	c.RemoveHandle(st[3])
+	c.RemoveHandle(st[3])
 	if _, ok := c.Handle(st[3]); ok || len(c.handles.order) != 2 {
 		t.Error("a forgotten handle is still known")
 	}
@@ -495,16 +495,16 @@ func TestKillWorksWhenAllAreBusy(t *testing.T) {
 		}
 	}
 	if f.seen("KILL QUERY 1") != 1 || f.seen("KILL 1") != 1 {
-		t.Errorf("the server was asked %q", f.queries)
+		t.Errorf("server received %q", f.queries)
 	}
 	c.Release()
 	wantStats(t, p, 1, 1)
 }
 
-// TestPlaces checks that places are neither lost nor made, whatever happens to the connections.
-func TestPlaces(t *testing.T) {
+// TestSlotAccounting checks that slots are neither leaked nor duplicated under random failures.
+func TestSlotAccounting(t *testing.T) {
 	f := newFake(t)
-	f.tell("boom", "")
+	f.setFaults("boom", "")
 	p := newPool(f, 4, 5*time.Millisecond)
 	defer p.Close()
 	settings := []*Settings{nil, {SQL: "SET a = 1"}, {SQL: "SET a = 2"}}
@@ -546,5 +546,5 @@ func TestPlaces(t *testing.T) {
 	if st := p.Stats(); st.Open != st.Idle || st.Waiting != 0 {
 		t.Errorf("nothing is in use, but %d are open, %d idle and %d wait", st.Open, st.Idle, st.Waiting)
 	}
-	until(t, "the server agrees on the number", func() bool { return f.live() == p.Stats().Open })
+	waitFor(t, "the server's connection count matches the pool's", func() bool { return f.live() == p.Stats().Open })
 }

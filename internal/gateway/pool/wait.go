@@ -10,33 +10,32 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// fullStep is how long a server that took no more connections is left alone. Then one of those who wait logs in again, and if
-// the server takes it the next one does at once, so that there is never more than one login at a time.
-const fullStep = 50 * time.Millisecond
+// fullRetryDelay is the delay before a server that is at its connection limit is dialed again. One waiter, the prober, then dials. If it succeeds, the next waiter dials immediately, so at most one login is in progress.
+const fullRetryDelay = 50 * time.Millisecond
 
-// grant is what one who waits in a pool's queue is given.
+// grant is sent to a queued waiter to wake it.
 type grant struct {
 	conn  *Conn
-	place bool // a place is reserved: dial
-	try   bool // the server was full: find out whether it still is
+	slot  bool // a slot is reserved; the waiter must dial
+	probe bool // the waiter must check whether the server is still full
 }
 
-// waiter is one call of Get.
+// waiter is the state of one call to Get.
 type waiter struct {
-	deadline time.Time // set when it begins to wait
-	tries    bool      // it is on this one to try again a server that was full
-	due      bool      // and it is time to
-	refusal  error     // the server's last to this one
+	deadline time.Time // set on the first wait
+	isProber bool      // this waiter redials the full server
+	probeDue bool      // it is time to redial
+	lastErr  error     // the server's last rejection of this waiter
 }
 
-// first takes the first of the queue. The caller holds the lock and has looked that there is one.
-func (p *Pool) first() chan grant {
+// popWaiter removes and returns the first waiter. The caller must hold p.mu, and the queue must not be empty.
+func (p *Pool) popWaiter() chan grant {
 	ch := p.waiters[0]
 	p.waiters = append(p.waiters[:0], p.waiters[1:]...)
 	return ch
 }
 
-// await waits in the queue, where the caller has put ch. It returns the zero grant when it is time to try a full server again.
+// await waits for a grant on ch, which the caller has queued. It returns the zero grant when it is time to probe a full server.
 func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, error) {
 	p.waits.Add(1)
 	now := time.Now()
@@ -44,8 +43,8 @@ func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, erro
 		w.deadline = now.Add(p.cfg.Wait)
 	}
 	left := w.deadline.Sub(now)
-	if w.tries {
-		left = min(left, fullStep)
+	if w.isProber {
+		left = min(left, fullRetryDelay)
 	}
 	timer := time.NewTimer(left)
 	defer timer.Stop()
@@ -54,34 +53,34 @@ func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, erro
 		if !ok {
 			return grant{}, ErrClosed
 		}
-		w.tries, w.due = w.tries || g.try, w.due || g.try
+		w.isProber, w.probeDue = w.isProber || g.probe, w.probeDue || g.probe
 		return g, nil
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	if g, ok := p.withdraw(ch); !ok {
-		// Somebody gave it something in the meantime.
-		w.tries = w.tries || g.try
+	if g, ok := p.removeWaiter(ch); !ok {
+		// A grant arrived concurrently. Return its connection or slot to the pool.
+		w.isProber = w.isProber || g.probe
 		switch {
 		case g.conn != nil:
 			p.Put(g.conn)
-		case g.place:
-			p.leave()
+		case g.slot:
+			p.releaseSlot()
 		}
 	}
 	switch {
 	case ctx.Err() != nil:
 		return grant{}, ctx.Err()
-	case w.tries && time.Now().Before(w.deadline):
-		w.due = true
+	case w.isProber && time.Now().Before(w.deadline):
+		w.probeDue = true
 		return grant{}, nil
 	}
 	p.timeouts.Add(1)
-	return grant{}, p.tired(w)
+	return grant{}, p.timeoutError(w)
 }
 
-// withdraw takes ch out of the queue. If it is not there any more it returns false and what was sent to it.
-func (p *Pool) withdraw(ch chan grant) (grant, bool) {
+// removeWaiter removes ch from the queue. If ch was already dequeued, it returns the grant sent to it and false.
+func (p *Pool) removeWaiter(ch chan grant) (grant, bool) {
 	p.mu.Lock()
 	for i, c := range p.waiters {
 		if c == ch {
@@ -91,63 +90,61 @@ func (p *Pool) withdraw(ch chan grant) (grant, bool) {
 		}
 	}
 	p.mu.Unlock()
-	return <-ch, false // nothing if the pool was closed
+	return <-ch, false // the zero grant if the pool was closed
 }
 
-// tired is the error for one that has waited long enough.
-func (p *Pool) tired(w *waiter) error {
+// timeoutError returns the error for a waiter that timed out.
+func (p *Pool) timeoutError(w *waiter) error {
 	p.mu.Lock()
 	full := p.full
 	p.mu.Unlock()
 	if !full {
-		return fmt.Errorf("%w: %d of %d to %s for %s", ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)
+		return fmt.Errorf("%w: %d of %d connections to %s were busy for %s", ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)
 	}
-	if w.refusal != nil {
-		return fmt.Errorf("%w: %s for %s: %v", ErrFull, p.Addr(), p.cfg.Wait, w.refusal)
+	if w.lastErr != nil {
+		return fmt.Errorf("%w: server %s, waited %s: %v", ErrFull, p.Addr(), p.cfg.Wait, w.lastErr)
 	}
-	return fmt.Errorf("%w: %s for %s", ErrFull, p.Addr(), p.cfg.Wait)
+	return fmt.Errorf("%w: server %s, waited %s", ErrFull, p.Addr(), p.cfg.Wait)
 }
 
-// tryLater notes that the server is full, as it said in err when w dialled. One caller tries it again.
-func (p *Pool) tryLater(w *waiter, err error) {
+// markFull records that the server rejected w's login with err because of its connection limit. If there is no prober yet, w becomes the prober.
+func (p *Pool) markFull(w *waiter, err error) {
 	p.refused.Add(1)
-	w.refusal, w.due = err, false
+	w.lastErr, w.probeDue = err, false
 	p.mu.Lock()
 	if !p.full {
-		p.full, w.tries = true, true
+		p.full, w.isProber = true, true
 	}
 	p.mu.Unlock()
 }
 
-// rest has somebody else try the server, if it was on w to do so. Nobody needs to when none waits. failed says that the server did
-// neither: it did not take the login, and did not say that it is full. Then those who wait dial as if it had never been full.
-func (p *Pool) rest(w *waiter, failed bool) {
-	if !w.tries {
+// endProbe passes the prober role from w to the next waiter, or clears the full state if there is none. failed means that the dial failed for a reason other than the connection limit. In that case all waiters dial normally.
+func (p *Pool) endProbe(w *waiter, failed bool) {
+	if !w.isProber {
 		return
 	}
-	w.tries, w.due = false, false
+	w.isProber, w.probeDue = false, false
 	p.mu.Lock()
 	if !failed && len(p.waiters) > 0 {
-		ch := p.first()
+		ch := p.popWaiter()
 		p.mu.Unlock()
-		ch <- grant{try: true}
+		ch <- grant{probe: true}
 		return
 	}
 	p.full = false
-	var places []chan grant
+	var granted []chan grant
 	for len(p.waiters) > 0 && p.open < p.cfg.Max {
 		p.open++
-		places = append(places, p.first())
+		granted = append(granted, p.popWaiter())
 	}
 	p.mu.Unlock()
-	for _, ch := range places {
-		ch <- grant{place: true}
+	for _, ch := range granted {
+		ch <- grant{slot: true}
 	}
 }
 
-// serverFull tells the servers' errors for too many connections: of all clients, of an account by max_user_connections, and of an
-// account by its own limit.
-func serverFull(err error) bool {
+// isTooManyConnections reports whether err is a connection limit error: max_connections, the global max_user_connections, or an account's own limit.
+func isTooManyConnections(err error) bool {
 	const errnoTooManyConnections, errnoTooManyOfUser, errnoUserLimit = 1040, 1203, 1226
 	var my *wire.MySQLError
 	if !errors.As(err, &my) {

@@ -7,44 +7,40 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// maxCursors bounds the open cursors of one session, each of which may keep a connection from the others. Who asks for
-// more gets the rows at once, without a cursor, which every client has to accept.
+// maxCursors limits the open cursors per session, because each may pin a pooled connection. Beyond the limit the rows are returned immediately without a cursor, which the protocol requires clients to accept.
 const maxCursors = 8
 
-// Cursor is an open cursor of a prepared statement, on the server that has the rows. Its handle there is its own: the
-// connection's other users of the same text must not execute it. The session keeps the connection for as long as the
-// cursor is open, inside its transaction or beyond it.
+// Cursor is an open server-side cursor of a prepared statement. It owns its statement handle, which other executions of the same SQL must not use. The session pins the connection while the cursor is open, even after the transaction ends.
 type Cursor struct {
 	Conn *pool.Conn
 	ID   uint32 // the server's id of the statement
 	stmt *Statement
 }
 
-// Cursors are those that one session has open. Not safe for concurrent use.
+// Cursors tracks the open cursors of one session. It is not safe for concurrent use.
 type Cursors struct {
 	back    *backend.Backend
 	open    []*Cursor
-	opening *Cursor // what the execution under way may open
+	opening *Cursor // the cursor that the current execution may open
 }
 
-// NewCursors makes a session's cursors; none is open.
+// NewCursors creates an empty set of cursors.
 func NewCursors(back *backend.Backend) Cursors { return Cursors{back: back} }
 
-// Full says whether the session may not open another one.
+// Full reports whether the session has reached its cursor limit.
 func (cs *Cursors) Full() bool { return len(cs.open) >= maxCursors }
 
-// Expect takes a handle from the connection's others, for the cursor that the execution to come may open.
-func (cs *Cursors) Expect(c *pool.Conn, st *Statement, id uint32) {
-	c.Forget(st.Text)
+// BeginOpen removes a handle from the connection's cache and assigns it to the cursor that the next execution may open.
+func (cs *Cursors) BeginOpen(c *pool.Conn, st *Statement, id uint32) {
+	c.RemoveHandle(st.Text)
 	cs.opening = &Cursor{stmt: st, Conn: c, ID: id}
 }
 
-// Unexpect ends Expect, whatever became of the execution.
-func (cs *Cursors) Unexpect() { cs.opening = nil }
+// CancelOpen clears the pending cursor, regardless of the execution's outcome.
+func (cs *Cursors) CancelOpen() { cs.opening = nil }
 
-// Answered says whether the execution that was just answered has opened the expected cursor, which is kept then. exists is
-// what the answer says of it.
-func (cs *Cursors) Answered(exists bool) bool {
+// FinishOpen reports whether the execution opened the pending cursor, and registers the cursor if so. exists is the response's SERVER_STATUS_CURSOR_EXISTS flag.
+func (cs *Cursors) FinishOpen(exists bool) bool {
 	cu := cs.opening
 	if cu == nil {
 		return false
@@ -55,49 +51,49 @@ func (cs *Cursors) Answered(exists bool) bool {
 		return false
 	}
 	cs.open = append(cs.open, cu)
-	cs.back.Keep(cu.Conn)
+	cs.back.Pin(cu.Conn)
 	return true
 }
 
-// returnHandle lets others use the handle of a cursor that is not open.
+// returnHandle returns the handle of a cursor that is not open to the connection's cache.
 func (cs *Cursors) returnHandle(cu *Cursor) {
 	var err error
-	if _, again := cu.Conn.Handle(cu.stmt.Text); again {
+	if _, cached := cu.Conn.Handle(cu.stmt.Text); cached {
 		err = backend.CloseHandle(cu.Conn, cu.ID)
 	} else {
-		err = cs.back.KeepHandle(cu.Conn, cu.stmt.Text, cu.ID)
+		err = cs.back.CacheHandle(cu.Conn, cu.stmt.Text, cu.ID)
 	}
 	if err != nil {
-		_ = cu.Conn.Close() // whoever has it next finds it broken
+		_ = cu.Conn.Close() // the next user detects the broken connection
 	}
 }
 
-// Of returns the statement's cursor, nil if it has none open.
-func (cs *Cursors) Of(st *Statement) *Cursor {
+// Find returns the statement's open cursor, or nil.
+func (cs *Cursors) Find(st *Statement) *Cursor {
 	if i := slices.IndexFunc(cs.open, func(cu *Cursor) bool { return cu.stmt == st }); i >= 0 {
 		return cs.open[i]
 	}
 	return nil
 }
 
-// End ends a cursor whose last row was sent: the server has closed it.
+// End releases a cursor that the server closed after sending its last row.
 func (cs *Cursors) End(cu *Cursor) {
-	cs.forget(cu)
+	cs.remove(cu)
 	cs.returnHandle(cu)
-	cs.back.Leave(cu.Conn)
+	cs.back.Unpin(cu.Conn)
 }
 
 // Close closes the statement's cursor, if it has one open.
 func (cs *Cursors) Close(st *Statement) {
-	cu := cs.Of(st)
+	cu := cs.Find(st)
 	if cu == nil {
 		return
 	}
-	cs.forget(cu)
+	cs.remove(cu)
 	if err := backend.CloseHandle(cu.Conn, cu.ID); err != nil {
-		_ = cu.Conn.Close() // whoever has it next finds it broken
+		_ = cu.Conn.Close() // the next user detects the broken connection
 	}
-	cs.back.Leave(cu.Conn)
+	cs.back.Unpin(cu.Conn)
 }
 
 // CloseAll closes all cursors.
@@ -107,17 +103,17 @@ func (cs *Cursors) CloseAll() {
 	}
 }
 
-// Lost ends a cursor whose server went away. It returns the transaction's part that is lost with it, or nil.
-func (cs *Cursors) Lost(cu *Cursor) *backend.Part {
-	cs.forget(cu)
-	part := cs.back.PartOf(cu.Conn)
-	if part == nil {
+// HandleConnLost removes a cursor whose connection was lost. It returns the shard session that used the same connection, or nil.
+func (cs *Cursors) HandleConnLost(cu *Cursor) *backend.ShardSession {
+	cs.remove(cu)
+	shardSession := cs.back.ShardSessionOf(cu.Conn)
+	if shardSession == nil {
 		cu.Conn.Discard()
 	}
-	cs.back.Leave(cu.Conn)
-	return part
+	cs.back.Unpin(cu.Conn)
+	return shardSession
 }
 
-func (cs *Cursors) forget(cu *Cursor) {
+func (cs *Cursors) remove(cu *Cursor) {
 	cs.open = slices.DeleteFunc(cs.open, func(o *Cursor) bool { return o == cu })
 }

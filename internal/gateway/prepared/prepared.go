@@ -1,7 +1,4 @@
-// Package prepared is a session's prepared statements: their texts and parameters, the types and long data that clients send
-// apart from the values, the values as vindexes and as SQL text see them, and the cursors that are open on servers.
-//
-// It executes nothing, fetches nothing, and answers no client.
+// Package prepared tracks a session's prepared statements: their SQL, parameter types, long data and open server-side cursors. It converts parameters to vindex values and SQL literals. The session executes the statements.
 package prepared
 
 import (
@@ -21,25 +18,25 @@ import (
 // Statement is a prepared statement of one session.
 type Statement struct {
 	ID     uint32
-	Text   *pool.Statement // what servers are asked to prepare; nil: it is executed as text alone
+	Text   *pool.Statement // SQL to prepare on servers; nil if only executed as text
 	SQL    []byte          // as the client sent it
-	Slots  []parse.Slot    // of SQL
-	Scope  *route.Scope    // in which it was prepared
-	Mode   parse.Mode      // under which it was prepared
-	Params int             // how many parameters it has
-	// Plan is what fast EXECUTEs go by, for the snapshot version it was made for. nil: the statement is executed as text.
+	Slots  []parse.Slot    // literals and placeholders in SQL
+	Scope  *route.Scope    // at prepare time
+	Mode   parse.Mode      // at prepare time
+	Params int             // number of parameters
+	// Plan is the fast-path plan, valid for snapshot Version. If it is nil, the statement is executed as text.
 	Plan    *plan.Plan
 	Version uint64
 
-	types   []wire.ParamType // of the last EXECUTE that sent them
-	long    [][]byte         // by COM_STMT_SEND_LONG_DATA since the last EXECUTE; nil without
-	longN   int              // bytes of long
-	badLong error            // why long data was dropped
-	texts   []byte           // numbers and times of values, as text
-	values  []vindex.Value   // by Values
+	types   []wire.ParamType // from the last EXECUTE that included types
+	long    [][]byte         // COM_STMT_SEND_LONG_DATA since the last EXECUTE; nil if none
+	longN   int              // total bytes in long
+	longErr error            // why long data was dropped
+	texts   []byte           // text form of numeric and temporal values
+	values  []vindex.Value   // result buffer of Values
 }
 
-// New makes a statement of a text and its slots.
+// New creates a statement from its SQL and slots.
 func New(sql []byte, slots []parse.Slot, scope *route.Scope, mode parse.Mode) *Statement {
 	st := &Statement{SQL: sql, Slots: slots, Scope: scope, Mode: mode}
 	for _, sl := range slots {
@@ -50,15 +47,14 @@ func New(sql []byte, slots []parse.Slot, scope *route.Scope, mode parse.Mode) *S
 	return st
 }
 
-// Untyped are the parameters as a client is told of them when no server was asked.
-func (st *Statement) Untyped() []wire.Column {
+// UntypedParams returns generic parameter definitions, for a statement that was not prepared on a server.
+func (st *Statement) UntypedParams() []wire.Column {
 	return slices.Repeat([]wire.Column{{Name: "?", Charset: 63, Type: wire.TypeVarString}}, st.Params)
 }
 
-// AddLong keeps a piece of a long parameter for the next EXECUTE, if reserve has room for its bytes. A parameter that the
-// statement does not have is passed over.
+// AddLong buffers a chunk of long data for the next EXECUTE if reserve succeeds. It ignores data for a nonexistent parameter.
 func (st *Statement) AddLong(d wire.LongData, reserve func(total, more int) error) error {
-	if int(d.Param) >= st.Params || st.badLong != nil {
+	if int(d.Param) >= st.Params || st.longErr != nil {
 		return nil
 	}
 	if err := reserve(st.longN, len(d.Data)); err != nil {
@@ -75,26 +71,26 @@ func (st *Statement) AddLong(d wire.LongData, reserve func(total, more int) erro
 	return nil
 }
 
-// keepValues is how many values of an EXECUTE leave their room to the next one.
-const keepValues = 2048
+// maxRetainedValues is the largest value buffer that is reused by the next EXECUTE.
+const maxRetainedValues = 2048
 
-// DropLong forgets the long data, and what Values has returned, which may point into it. It returns how many bytes the data had.
+// DropLong discards the long data and the result of Values, which may refer to it. It returns the size of the discarded data.
 func (st *Statement) DropLong() int {
 	n := st.longN
-	st.long, st.longN, st.badLong = nil, 0, nil
-	if clear(st.values); cap(st.values) > keepValues {
+	st.long, st.longN, st.longErr = nil, 0, nil
+	if clear(st.values); cap(st.values) > maxRetainedValues {
 		st.values, st.texts = nil, nil
 	}
 	return n
 }
 
-// RefuseLong makes the next EXECUTE fail with err, since long data that it needs was not kept.
-func (st *Statement) RefuseLong(err error) { st.badLong = err }
+// SetLongDataErr makes the next EXECUTE fail with err, because its long data was discarded.
+func (st *Statement) SetLongDataErr(err error) { st.longErr = err }
 
-// BadLong is what RefuseLong was told, nil if it was not called since the last EXECUTE.
-func (st *Statement) BadLong() error { return st.badLong }
+// LongDataErr returns the error passed to SetLongDataErr since the last EXECUTE, or nil.
+func (st *Statement) LongDataErr() error { return st.longErr }
 
-// Parse reads an EXECUTE's payload into ex, with the long data and the types that came before. ex is valid as long as both.
+// Parse decodes a COM_STMT_EXECUTE payload into ex, using previously sent long data and types. ex refers to payload and to the long data.
 func (st *Statement) Parse(ex *wire.Execute, payload []byte, caps wire.Capability) error {
 	if err := ex.Parse(payload, st.Params, st.types, st.long, caps); err != nil {
 		return err
@@ -105,12 +101,12 @@ func (st *Statement) Parse(ex *wire.Execute, payload []byte, caps wire.Capabilit
 	return nil
 }
 
-// Values returns the parameters as a vindex sees them. The result is valid until the next call or DropLong, and as long as ex is.
+// Values returns the parameters as vindex values. The result refers to ex and is valid until the next call to Values or DropLong.
 func (st *Statement) Values(ex *wire.Execute) ([]vindex.Value, error) {
 	st.values, st.texts = slices.Grow(st.values[:0], len(ex.Params)), st.texts[:0]
 	for i := range ex.Params {
 		p := &ex.Params[i]
-		if p.IsBytes() { // which may be many
+		if p.IsBytes() { // may be large, so do not copy
 			st.values = append(st.values, paramValue(p, p.Raw))
 			continue
 		}
@@ -135,8 +131,8 @@ func paramValue(p *wire.Param, text []byte) vindex.Value {
 		}
 		return vindex.Value{Kind: vindex.Int, Raw: text}
 	case wire.TypeFloat, wire.TypeDouble:
-		if whole(text) {
-			return vindex.Value{Kind: vindex.Int, Raw: text} // drivers that know only doubles send ids as such
+		if isInteger(text) {
+			return vindex.Value{Kind: vindex.Int, Raw: text} // some drivers send all numbers, even IDs, as doubles
 		}
 		return vindex.Value{Kind: vindex.Float, Raw: text}
 	case wire.TypeDecimal, wire.TypeNewDecimal:
@@ -147,7 +143,7 @@ func paramValue(p *wire.Param, text []byte) vindex.Value {
 	return vindex.Value{Kind: vindex.Text, Raw: text}
 }
 
-func whole(text []byte) bool {
+func isInteger(text []byte) bool {
 	for i, b := range text {
 		if (b < '0' || b > '9') && (i > 0 || b != '-') {
 			return false
@@ -156,19 +152,18 @@ func whole(text []byte) bool {
 	return len(text) > 0
 }
 
-// WithParams returns the statement with its parameters written in, for a session that has the mode and settings now. It refuses a text that means
-// something else under another mode than it did when it was prepared.
-func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, now *pool.Settings) ([]byte, error) {
+// WithParams returns the SQL with the parameters inlined, using the session's current mode and settings. It fails if the SQL is tokenized differently than under the mode in which it was prepared.
+func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool.Settings) ([]byte, error) {
 	if mode != st.Mode {
 		if _, slots, ok := parse.Fingerprint(st.SQL, mode, nil); !ok || !slices.Equal(slots, st.Slots) {
-			return nil, &wire.MySQLError{Errno: 1615, State: "HY000", Message: "Prepared statement needs to be re-prepared: sql_mode has changed, and with it what the text says"}
+			return nil, &wire.MySQLError{Errno: 1615, State: "HY000", Message: "Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning"}
 		}
 	}
-	unicode := sendsUTF8(now)
+	unicode := sendsUTF8(current)
 	values := make([][]byte, len(ex.Params))
 	for i := range ex.Params {
 		p := &ex.Params[i]
-		if !unicode && p.IsBytes() && paramValue(p, nil).Kind == vindex.Text { // else what is no UTF-8 is taken for binary
+		if !unicode && p.IsBytes() && paramValue(p, nil).Kind == vindex.Text { // AppendSQL would treat invalid UTF-8 as binary
 			values[i] = wire.AppendQuoted(nil, p.Raw, mode.NoBackslashEscapes)
 			continue
 		}
@@ -184,7 +179,7 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, now *pool.Set
 	return text, nil
 }
 
-// sendsUTF8 says whether a client with the settings sends its texts as UTF-8, and not in a set whose letters have one byte.
+// sendsUTF8 reports whether the client character set is UTF-8 rather than a single-byte character set.
 func sendsUTF8(s *pool.Settings) bool {
 	if s == nil {
 		return true

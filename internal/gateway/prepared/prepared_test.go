@@ -37,7 +37,7 @@ func TestValues(t *testing.T) {
 		{wire.Param{Null: true}, "Null "},
 		{wire.Param{Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, math.MaxUint64)}, "Int -1"},
 		{wire.Param{Type: wire.TypeLongLong, Unsigned: true, Raw: binary.LittleEndian.AppendUint64(nil, math.MaxUint64)}, "Uint 18446744073709551615"},
-		{wire.Param{Type: wire.TypeDouble, Raw: double(7)}, "Int 7"}, // drivers that know only doubles send ids as such
+		{wire.Param{Type: wire.TypeDouble, Raw: double(7)}, "Int 7"}, // some drivers send all numbers, even IDs, as doubles
 		{wire.Param{Type: wire.TypeDouble, Raw: double(-7)}, "Int -7"},
 		{wire.Param{Type: wire.TypeDouble, Raw: double(7.5)}, "Float 7.5"},
 		{wire.Param{Type: wire.TypeNewDecimal, Raw: []byte("1.50")}, "Decimal 1.50"},
@@ -75,10 +75,10 @@ func TestWithParams(t *testing.T) {
 		{sql, `\' OR 1=1 -- `, parse.Mode{}, nil, `SELECT '\\'' OR 1=1 -- ' FROM t WHERE a = '?' AND id = 7`},
 		{sql, "\xe9", parse.Mode{}, nil, "SELECT _binary'\xe9' FROM t WHERE a = '?' AND id = 7"},
 		{sql, "\xe9", parse.Mode{}, latin1, "SELECT '\xe9' FROM t WHERE a = '?' AND id = 7"},
-		{`SELECT '\', ?, ' AND id = ?`, "x", parse.Mode{}, nil, "error"}, // one parameter by then
+		{`SELECT '\', ?, ' AND id = ?`, "x", parse.Mode{}, nil, "error"}, // only one parameter under the new mode
 	} {
 		_, slots, _ := parse.Fingerprint([]byte(c.sql), noBackslash, nil)
-		st := New([]byte(c.sql), slots, &route.Scope{}, noBackslash) // whatever the mode is by now
+		st := New([]byte(c.sql), slots, &route.Scope{}, noBackslash) // the mode at prepare time
 		got, err := st.WithParams(&wire.Execute{Params: []wire.Param{
 			{Type: wire.TypeVarString, Raw: []byte(c.value)}, {Type: wire.TypeLong, Raw: []byte{7, 0, 0, 0}},
 		}}, c.mode, c.settings)
@@ -90,7 +90,7 @@ func TestWithParams(t *testing.T) {
 		}
 	}
 	if _, err := statement(t, sql).WithParams(&wire.Execute{Params: []wire.Param{{Null: true}}}, parse.Mode{}, nil); err == nil {
-		t.Error("one value serves two parameters")
+		t.Error("one value was accepted for two parameters")
 	}
 }
 
@@ -130,17 +130,17 @@ func TestLongData(t *testing.T) {
 		t.Fatalf("%+v, %v", ex.Params, err)
 	}
 	if err := add(0, "ef"); !errors.Is(err, full) {
-		t.Errorf("six bytes of five: %v", err)
+		t.Errorf("six bytes with a limit of five: %v", err)
 	}
 	if n := st.DropLong(); n != 4 {
 		t.Errorf("%d bytes were kept, want 4", n)
 	}
-	st.RefuseLong(full)
-	if err := add(0, "a"); err != nil || !errors.Is(st.BadLong(), full) {
-		t.Errorf("after a refusal: %v, %v", err, st.BadLong())
+	st.SetLongDataErr(full)
+	if err := add(0, "a"); err != nil || !errors.Is(st.LongDataErr(), full) {
+		t.Errorf("after a refusal: %v, %v", err, st.LongDataErr())
 	}
 	st.DropLong()
-	if err := errors.Join(add(0, "gh"), st.BadLong(), st.Parse(&ex, payload, caps)); err != nil || string(ex.Params[0].Raw) != "gh" {
+	if err := errors.Join(add(0, "gh"), st.LongDataErr(), st.Parse(&ex, payload, caps)); err != nil || string(ex.Params[0].Raw) != "gh" {
 		t.Errorf("after the statement was reset: %+v, %v", ex.Params, err)
 	}
 }
@@ -149,15 +149,15 @@ func TestTable(t *testing.T) {
 	table := NewTable()
 	a, b := table.Retain("SELECT 1"), table.Retain("SELECT 1")
 	if a != b {
-		t.Error("equal texts are not one statement")
+		t.Error("identical SQL was not interned")
 	}
-	table.Drop(a)
+	table.Release(a)
 	if table.Retain("SELECT 1") != a {
-		t.Error("a text in use was forgotten")
+		t.Error("a referenced statement was removed")
 	}
-	table.Drop(a)
-	table.Drop(a)
+	table.Release(a)
+	table.Release(a)
 	if table.Retain("SELECT 1") == a {
-		t.Error("a text that nobody uses is kept")
+		t.Error("an unreferenced statement was not removed")
 	}
 }

@@ -11,42 +11,41 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Config is the same for all sessions of a gateway. Immutable.
+// Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
 	Table   *Table
-	Max     int // prepared statements of one session, of each kind
-	MaxLong int // bytes of one statement's long data, as max_allowed_packet
+	Max     int // statements per session; binary and named are counted separately
+	MaxLong int // long data bytes per statement, like max_allowed_packet
 	MariaDB bool
 }
 
-// freeBytes is how much of texts and of long data a session keeps without asking for memory.
-const freeBytes = 256 << 10
+// unreservedBytes is the amount of SQL text, and separately of long data, that a session may keep without a memory reservation.
+const unreservedBytes = 256 << 10
 
-// Set is one session's prepared statements: those of the binary protocol by their ids, those of PREPARE by their names. It
-// is not safe for concurrent use.
+// Set holds one session's prepared statements: binary protocol statements by ID, and PREPARE statements by name. It is not safe for concurrent use.
 type Set struct {
 	cfg   *Config
 	byID  map[uint32]*Statement
 	last  uint32
 	named map[string]string // lower-case name to text
-	texts budget.Hoard
-	long  budget.Hoard
+	texts budget.Retained
+	long  budget.Retained
 }
 
-// NewSet makes an empty set that takes its memory from an account.
+// NewSet creates an empty set that reserves memory from a.
 func NewSet(cfg *Config, a *budget.Account) *Set {
-	return &Set{cfg: cfg, texts: budget.NewHoard(a, freeBytes), long: budget.NewHoard(a, freeBytes)}
+	return &Set{cfg: cfg, texts: budget.NewRetained(a, unreservedBytes), long: budget.NewRetained(a, unreservedBytes)}
 }
 
-// Full is the error of a client that wants one more statement than it may have, else nil.
-func (s *Set) Full() error {
+// CheckLimit returns an error if the session cannot prepare another statement.
+func (s *Set) CheckLimit() error {
 	if len(s.byID) >= s.cfg.Max {
 		return errcode.New(errcode.TooManyStatements, s.cfg.Max)
 	}
 	return nil
 }
 
-// Add keeps a statement and gives it its id. From now on its shared text is the set's to drop, also after an error.
+// Add stores a statement and assigns its ID. The set takes ownership of the reference to st.Text, even on error.
 func (s *Set) Add(st *Statement) error {
 	if err := s.texts.Add(len(st.SQL)); err != nil {
 		s.dropText(st)
@@ -61,8 +60,8 @@ func (s *Set) Add(st *Statement) error {
 	return nil
 }
 
-// Of finds the statement that a command is about. The error is errcode.UnknownStatement.
-func (s *Set) Of(payload []byte) (*Statement, error) {
+// Lookup returns the statement whose ID is in a command's payload. It fails with errcode.UnknownStatement.
+func (s *Set) Lookup(payload []byte) (*Statement, error) {
 	id, err := wire.StmtID(payload)
 	if err != nil {
 		return nil, errcode.New(errcode.UnknownStatement, "?")
@@ -77,21 +76,21 @@ func (s *Set) Of(payload []byte) (*Statement, error) {
 	return nil, errcode.New(errcode.UnknownStatement, fmt.Sprint(sent))
 }
 
-// Drop forgets a statement.
+// Drop removes a statement.
 func (s *Set) Drop(st *Statement) {
 	s.DropLong(st)
-	s.texts.Drop(len(st.SQL))
+	s.texts.Remove(len(st.SQL))
 	s.dropText(st)
 	delete(s.byID, st.ID)
 }
 
 func (s *Set) dropText(st *Statement) {
 	if st.Text != nil {
-		s.cfg.Table.Drop(st.Text)
+		s.cfg.Table.Release(st.Text)
 	}
 }
 
-// Clear forgets all statements. Ids are not used again.
+// Clear removes all statements. IDs are not reused.
 func (s *Set) Clear() {
 	for _, st := range s.byID {
 		s.Drop(st)
@@ -99,10 +98,10 @@ func (s *Set) Clear() {
 	s.named = nil
 }
 
-// AddLong keeps a piece of a long parameter. There is nobody to tell what is wrong with it: the next EXECUTE fails.
+// AddLong buffers a chunk of long data. COM_STMT_SEND_LONG_DATA has no response, so the next EXECUTE reports any error.
 func (s *Set) AddLong(st *Statement, d wire.LongData) {
 	if int(d.Param) >= st.Params {
-		st.RefuseLong(errcode.New(errcode.BadParameterCount, st.Params, int(d.Param)+1))
+		st.SetLongDataErr(errcode.New(errcode.BadParameterCount, st.Params, int(d.Param)+1))
 		return
 	}
 	err := st.AddLong(d, func(total, more int) error {
@@ -113,27 +112,27 @@ func (s *Set) AddLong(st *Statement, d wire.LongData) {
 	})
 	if err != nil {
 		s.DropLong(st)
-		st.RefuseLong(err)
+		st.SetLongDataErr(err)
 	}
 }
 
-// DropLong forgets the long data of a statement.
+// DropLong discards a statement's long data.
 func (s *Set) DropLong(st *Statement) {
 	if n := st.DropLong(); n > 0 {
-		s.long.Drop(n)
+		s.long.Remove(n)
 	}
 }
 
-// HoldsLong says whether long data takes memory that others may wait for.
-func (s *Set) HoldsLong() bool { return s.long.Held() > 0 }
+// HoldsLong reports whether long data holds a memory reservation that other sessions may be waiting for.
+func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
 
-// Name keeps the text of PREPARE name FROM text, if it is a statement that can be prepared.
-func (s *Set) Name(name, text string, mode parse.Mode) error {
+// AddNamed validates and stores the text of PREPARE name FROM text.
+func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
 	stmt, err := parse.Parse([]byte(text), mode)
 	if err != nil {
 		return errcode.New(errcode.SyntaxError, err.Error())
 	}
-	if err := Nested(stmt); err != nil {
+	if err := CheckNotNested(stmt); err != nil {
 		return err
 	}
 	if len(s.named) >= s.cfg.Max {
@@ -146,7 +145,7 @@ func (s *Set) Name(name, text string, mode parse.Mode) error {
 	return nil
 }
 
-// Named returns the text of a name. The error is errcode.UnknownStatement.
+// Named returns the SQL of a named statement. It fails with errcode.UnknownStatement.
 func (s *Set) Named(name string) (string, error) {
 	text, ok := s.named[strings.ToLower(name)]
 	if !ok {
@@ -155,8 +154,8 @@ func (s *Set) Named(name string) (string, error) {
 	return text, nil
 }
 
-// Unname forgets a name. The error is errcode.UnknownStatement.
-func (s *Set) Unname(name string) error {
+// DropNamed removes a named statement. It fails with errcode.UnknownStatement.
+func (s *Set) DropNamed(name string) error {
 	if _, err := s.Named(name); err != nil {
 		return err
 	}
@@ -164,8 +163,8 @@ func (s *Set) Unname(name string) error {
 	return nil
 }
 
-// Nested is the error of a statement that a prepared text must not be, since it prepares or executes texts itself; nil for others.
-func Nested(stmt parse.Statement) error {
+// CheckNotNested returns an error for PREPARE, EXECUTE and DEALLOCATE, which cannot themselves be prepared.
+func CheckNotNested(stmt parse.Statement) error {
 	switch stmt.(type) {
 	case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.DeallocateStmt:
 		return &wire.MySQLError{Errno: 1295, State: "HY000", Message: "This command is not supported in the prepared statement protocol yet"}
@@ -173,12 +172,11 @@ func Nested(stmt parse.Statement) error {
 	return nil
 }
 
-// Using writes user variables into a text in place of its parameters, as EXECUTE USING does. user has the variables that are
-// set: lower-case name to SQL literal.
-func Using(text string, mode parse.Mode, names []string, user map[string]string) ([]byte, error) {
+// BindUserVars replaces the placeholders in text with user variables, as EXECUTE ... USING does. user maps lower-case variable names to SQL literals.
+func BindUserVars(text string, mode parse.Mode, names []string, user map[string]string) ([]byte, error) {
 	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
 	if !ok {
-		return nil, errcode.New(errcode.SyntaxError, "the prepared text can't be read")
+		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
 	}
 	values := make([][]byte, len(names))
 	for i, name := range names {

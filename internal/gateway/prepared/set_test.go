@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// command is the payload of a command about a statement.
+// command returns a command payload that refers to statement id.
 func command(id uint32) []byte {
 	return binary.LittleEndian.AppendUint32([]byte{wire.ComStmtReset}, id)
 }
@@ -31,28 +31,28 @@ func TestSet(t *testing.T) {
 	first, second := statement(t, "SELECT ?"), statement(t, "SELECT ?, ?")
 	first.Text = table.Retain("SELECT ?")
 	for _, st := range []*Statement{first, second} {
-		if err := s.Full(); err != nil {
+		if err := s.CheckLimit(); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.Add(st); err != nil {
 			t.Fatal(err)
 		}
 	}
-	wantCode(t, "one more", s.Full(), errcode.TooManyStatements)
+	wantCode(t, "over the limit", s.CheckLimit(), errcode.TooManyStatements)
 	for id, want := range map[uint32]*Statement{1: first, 2: second, 0xffffffff: second} {
-		if st, err := s.Of(command(id)); st != want {
+		if st, err := s.Lookup(command(id)); st != want {
 			t.Errorf("id %d: %v, %v", id, st, err)
 		}
 	}
-	_, err := s.Of(command(3))
+	_, err := s.Lookup(command(3))
 	wantCode(t, "an unknown id", err, errcode.UnknownStatement)
-	_, err = s.Of([]byte{wire.ComStmtReset, 1})
-	wantCode(t, "half an id", err, errcode.UnknownStatement)
+	_, err = s.Lookup([]byte{wire.ComStmtReset, 1})
+	wantCode(t, "truncated id", err, errcode.UnknownStatement)
 	s.Drop(first)
 	if len(table.m) != 0 {
 		t.Error("the shared text of a dropped statement is kept")
 	}
-	_, err = s.Of(command(1))
+	_, err = s.Lookup(command(1))
 	wantCode(t, "a dropped statement", err, errcode.UnknownStatement)
 	s.Clear()
 	third := statement(t, "SELECT 3")
@@ -69,40 +69,40 @@ func TestSetLongData(t *testing.T) {
 	if err := s.Add(st); err != nil {
 		t.Fatal(err)
 	}
-	s.AddLong(st, wire.LongData{Param: 0, Data: make([]byte, freeBytes)})
+	s.AddLong(st, wire.LongData{Param: 0, Data: make([]byte, unreservedBytes)})
 	if s.HoldsLong() {
-		t.Error("little data takes memory from others")
+		t.Error("small long data reserved memory")
 	}
 	s.AddLong(st, wire.LongData{Param: 0, Data: []byte("x")})
-	if !s.HoldsLong() || st.BadLong() != nil {
-		t.Errorf("much data takes none: %v", st.BadLong())
+	if !s.HoldsLong() || st.LongDataErr() != nil {
+		t.Errorf("large long data reserved no memory: %v", st.LongDataErr())
 	}
 	s.AddLong(st, wire.LongData{Param: 0, Data: make([]byte, 1<<20)})
-	wantCode(t, "more than a packet", st.BadLong(), errcode.PacketTooLarge)
-	if s.HoldsLong() || a.Held() != 0 {
-		t.Errorf("%d bytes are held for data that was refused", a.Held())
+	wantCode(t, "more than a packet", st.LongDataErr(), errcode.PacketTooLarge)
+	if s.HoldsLong() || a.Reserved() != 0 {
+		t.Errorf("%d bytes are held for data that was refused", a.Reserved())
 	}
 	s.DropLong(st)
 	s.AddLong(st, wire.LongData{Param: 1, Data: []byte("x")})
-	wantCode(t, "a parameter that there is not", st.BadLong(), errcode.BadParameterCount)
+	wantCode(t, "nonexistent parameter", st.LongDataErr(), errcode.BadParameterCount)
 }
 
 func TestNamed(t *testing.T) {
 	s := NewSet(&Config{Table: NewTable(), Max: 1}, &budget.Account{})
-	if err := s.Name("Q", "SELECT 1", parse.Mode{}); err != nil {
+	if err := s.AddNamed("Q", "SELECT 1", parse.Mode{}); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := s.Named("q"); text != "SELECT 1" {
 		t.Errorf("%q, %v", text, err)
 	}
-	wantCode(t, "one more", s.Name("r", "SELECT 2", parse.Mode{}), errcode.TooManyStatements)
-	if err := s.Unname("Q"); err != nil {
+	wantCode(t, "over the limit", s.AddNamed("r", "SELECT 2", parse.Mode{}), errcode.TooManyStatements)
+	if err := s.DropNamed("Q"); err != nil {
 		t.Error(err)
 	}
-	wantCode(t, "DEALLOCATE again", s.Unname("q"), errcode.UnknownStatement)
+	wantCode(t, "DEALLOCATE again", s.DropNamed("q"), errcode.UnknownStatement)
 }
 
-func TestUsing(t *testing.T) {
+func TestBindUserVars(t *testing.T) {
 	user := map[string]string{"a": "1", "b": "'it''s'"}
 	for _, c := range []struct{ text, names, want string }{
 		{"SELECT 1", "", "SELECT 1"},
@@ -111,7 +111,7 @@ func TestUsing(t *testing.T) {
 		{"SELECT ?", "", "error"},
 		{"SELECT ?", "a b", "error"},
 	} {
-		got, err := Using(c.text, parse.Mode{}, strings.Fields(c.names), user)
+		got, err := BindUserVars(c.text, parse.Mode{}, strings.Fields(c.names), user)
 		if err != nil {
 			wantCode(t, c.text, err, errcode.BadParameterCount)
 			got = []byte("error")

@@ -6,17 +6,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// Table shares the texts of prepared statements between sessions, so that a server's connection prepares
-// each once. Safe for concurrent use.
+// Table interns prepared statement SQL across sessions, so that each server connection prepares a statement only once. It is safe for concurrent use.
 type Table struct {
 	mu sync.Mutex
 	m  map[string]*pool.Statement
 }
 
-// NewTable makes an empty table.
+// NewTable creates an empty table.
 func NewTable() *Table { return &Table{m: map[string]*pool.Statement{}} }
 
-// Retain returns the shared statement of a text. Drop is called once for each call.
+// Retain returns the shared statement for sql. Each call must be matched by a call to Release.
 func (t *Table) Retain(sql string) *pool.Statement {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -29,11 +28,11 @@ func (t *Table) Retain(sql string) *pool.Statement {
 	return s
 }
 
-// Drop ends a use of a statement.
-func (t *Table) Drop(s *pool.Statement) {
+// Release drops one reference to a statement.
+func (t *Table) Release(s *pool.Statement) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if s.Drop() {
+	if s.Release() {
 		delete(t.m, s.SQL)
 	}
 }

@@ -1,7 +1,3 @@
-// Package reply encodes the answers that the gateway makes itself: OK and error packets, rows of its own, and rows that an
-// executor merged from several servers, in the text or the binary protocol.
-//
-// It forwards nothing (the session does that, undecoded) and knows neither statements nor transactions.
 package reply
 
 import (
@@ -12,29 +8,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Client is the way to one client. Its methods are called by one goroutine.
-type Client struct {
-	// Conn is the connection; Caps is what was agreed on it. Both may change when the client changes its user.
+// ResponseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local result sets, and rows merged from several shards. It supports the text and binary protocols. Forwarded responses bypass it. It is not safe for concurrent use.
+type ResponseWriter struct {
+	// Conn is the client connection and Caps its negotiated capabilities. COM_CHANGE_USER may change both.
 	Conn *wire.Conn
 	Caps wire.Capability
-	// Status returns the status flags of an answer, more says that another one follows in the same command.
+	// Status returns the status flags for a response. more is true if another result follows in the same command.
 	Status func(more bool) uint16
-	// Gone is called when an answer can't be sent any more.
-	Gone func()
+	// OnDisconnect is called when a response cannot be written.
+	OnDisconnect func()
 
 	buf []byte
 }
 
-// Packet sends one packet and all that is queued.
-func (c *Client) Packet(payload []byte) error {
+// Packet writes one packet and flushes the connection.
+func (c *ResponseWriter) Packet(payload []byte) error {
 	if err := c.Conn.WritePacket(payload); err != nil {
 		return err
 	}
 	return c.Conn.Flush()
 }
 
-// OK sends an OK packet with the session's status beside ok's own. It is not flushed when more follows.
-func (c *Client) OK(ok wire.OK, more bool) error {
+// OK writes an OK packet, adding the session's status flags. It does not flush if more is set.
+func (c *ResponseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
 	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
 	if more {
@@ -43,14 +39,14 @@ func (c *Client) OK(ok wire.OK, more bool) error {
 	return c.Packet(c.buf)
 }
 
-// EOF sends what ends rows and answers COM_SET_OPTION: an EOF packet, or an OK in its place.
-func (c *Client) EOF() error {
-	c.end(wire.OK{}, false)
+// EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates rows and is also the response to COM_SET_OPTION.
+func (c *ResponseWriter) EOF() error {
+	c.encodeEOF(wire.OK{}, false)
 	return c.Packet(c.buf)
 }
 
-// end makes that packet, with ok's warnings.
-func (c *Client) end(ok wire.OK, more bool) {
+// encodeEOF encodes the EOF or equivalent OK packet into c.buf, with the warning count of ok.
+func (c *ResponseWriter) encodeEOF(ok wire.OK, more bool) {
 	st := c.Status(more)
 	if c.Caps&wire.ClientDeprecateEOF != 0 {
 		c.buf = wire.AppendOK(c.buf[:0], wire.OK{Status: st, Warnings: ok.Warnings}, c.Caps, true)
@@ -60,13 +56,13 @@ func (c *Client) end(ok wire.OK, more bool) {
 }
 
 // Err queues an ERR packet.
-func (c *Client) Err(my *wire.MySQLError) error {
+func (c *ResponseWriter) Err(my *wire.MySQLError) error {
 	c.buf = wire.AppendErr(c.buf[:0], my)
 	return c.Conn.WritePacket(c.buf)
 }
 
-// Prepared sends the answer to COM_STMT_PREPARE.
-func (c *Client) Prepared(id uint32, params, cols []wire.Column) error {
+// Prepared sends the response to COM_STMT_PREPARE.
+func (c *ResponseWriter) Prepared(id uint32, params, cols []wire.Column) error {
 	c.buf = wire.AppendPrepared(c.buf[:0], wire.Prepared{ID: id, Columns: len(cols), Params: len(params)}, c.Caps)
 	if err := c.Conn.WritePacket(c.buf); err != nil {
 		return err
@@ -82,8 +78,8 @@ func (c *Client) Prepared(id uint32, params, cols []wire.Column) error {
 	return c.Conn.Flush()
 }
 
-// columns queues column definitions and the EOF after them, where the client wants one.
-func (c *Client) columns(cols []wire.Column, more bool) error {
+// columns queues column definitions, followed by EOF if the client expects it.
+func (c *ResponseWriter) columns(cols []wire.Column, more bool) error {
 	for i := range cols {
 		c.buf = wire.AppendColumn(c.buf[:0], &cols[i], c.Caps)
 		if err := c.Conn.WritePacket(c.buf); err != nil {
@@ -97,13 +93,14 @@ func (c *Client) columns(cols []wire.Column, more bool) error {
 	return c.Conn.WritePacket(c.buf)
 }
 
-// Rows begins an answer that may have rows. binary says that they go out in the form of COM_STMT_EXECUTE's answer, more
-// that another statement's answer follows.
-func (c *Client) Rows(binary, more bool) *Rows { return &Rows{c: c, binary: binary, more: more} }
+// Rows starts a response that may contain rows. binary selects the binary protocol of COM_STMT_EXECUTE. more is true if another statement's response follows.
+func (c *ResponseWriter) Rows(binary, more bool) *RowWriter {
+	return &RowWriter{c: c, binary: binary, more: more}
+}
 
-// Rows is an answer under way: an exec.Sink.
-type Rows struct {
-	c       *Client
+// RowWriter streams a result set to the client. It implements exec.Sink.
+type RowWriter struct {
+	c       *ResponseWriter
 	binary  bool
 	more    bool
 	cols    []wire.Column
@@ -111,14 +108,14 @@ type Rows struct {
 	n       uint64
 }
 
-// Started says whether something of the answer was sent.
-func (r *Rows) Started() bool { return r.started }
+// Started reports whether any part of the result has been written.
+func (r *RowWriter) Started() bool { return r.started }
 
 // Count returns how many rows were sent.
-func (r *Rows) Count() uint64 { return r.n }
+func (r *RowWriter) Count() uint64 { return r.n }
 
 // Columns begins the result.
-func (r *Rows) Columns(cols []wire.Column) error {
+func (r *RowWriter) Columns(cols []wire.Column) error {
 	if r.started {
 		return nil
 	}
@@ -128,14 +125,14 @@ func (r *Rows) Columns(cols []wire.Column) error {
 		return err
 	}
 	if err := r.c.columns(cols, r.more); err != nil {
-		r.c.Gone()
+		r.c.OnDisconnect()
 		return err
 	}
 	return nil
 }
 
 // Row sends one row; nil values are NULL.
-func (r *Rows) Row(values [][]byte) error {
+func (r *RowWriter) Row(values [][]byte) error {
 	r.n++
 	if r.binary {
 		var err error
@@ -149,7 +146,7 @@ func (r *Rows) Row(values [][]byte) error {
 }
 
 // RawRow sends one row that is encoded as text already.
-func (r *Rows) RawRow(row []byte) error {
+func (r *RowWriter) RawRow(row []byte) error {
 	if r.binary {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
@@ -162,7 +159,7 @@ func (r *Rows) RawRow(row []byte) error {
 }
 
 // NextResult ends a result that is not the statement's last.
-func (r *Rows) NextResult(ok wire.OK) error {
+func (r *RowWriter) NextResult(ok wire.OK) error {
 	if r.started {
 		r.started, r.n = false, 0
 		return r.Finish(ok, true)
@@ -171,38 +168,38 @@ func (r *Rows) NextResult(ok wire.OK) error {
 	return r.c.OK(ok, true)
 }
 
-// write sends a packet. A failure means that the client is gone, or reads nothing.
-func (r *Rows) write(packet []byte) error {
+// write writes a packet. An error means that the client has disconnected or stopped reading.
+func (r *RowWriter) write(packet []byte) error {
 	err := r.c.Conn.WritePacket(packet)
 	if err != nil {
-		r.c.Gone()
+		r.c.OnDisconnect()
 	}
 	return err
 }
 
-// Finish ends the rows with ok's warnings. It is not flushed when more follows.
-func (r *Rows) Finish(ok wire.OK, more bool) error {
+// Finish ends the result set with the warning count of ok. It does not flush if more is set.
+func (r *RowWriter) Finish(ok wire.OK, more bool) error {
 	c := r.c
-	c.end(ok, more)
+	c.encodeEOF(ok, more)
 	if more {
 		return c.Conn.WritePacket(c.buf)
 	}
 	return c.Packet(c.buf)
 }
 
-// Error gives any error the form that a driver understands.
-func Error(err error) *wire.MySQLError {
+// ToMySQLError converts any error into a MySQL protocol error.
+func ToMySQLError(err error) *wire.MySQLError {
 	e, coded := errcode.Of(err)
 	var my *wire.MySQLError
-	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) { // what the gateway says of a server's error counts more than that
+	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) { // a gateway error takes precedence over the server error it wraps
 		return my
 	}
 	e = errcode.Force(err)
 	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}
 }
 
-// Table sends a small result of the gateway's own.
-func (c *Client) Table(t *answer.Table, binary, more bool) error {
+// TextResult sends a small result set generated by the gateway.
+func (c *ResponseWriter) TextResult(t *answer.TextResult, binary, more bool) error {
 	out := c.Rows(binary, more)
 	cols := make([]wire.Column, len(t.Names))
 	for i, n := range t.Names {

@@ -1,9 +1,6 @@
-// Package rewrite writes into a statement's text what only the session knows, before the statement is planned: its user
-// variables, LAST_INSERT_ID(), CONNECTION_ID(), USER() and their like. No server can know them, because a session has
-// no server. It also writes values as SQL that reads the same under every sql_mode.
+// Package rewrite substitutes session state into a statement before it is planned: user variables, LAST_INSERT_ID(), CONNECTION_ID(), USER() and similar. Servers do not have these values, because a session is not tied to a server connection. The package also formats SQL literals that have the same meaning under every sql_mode.
 //
-// It changes the client's own bytes by edits and never prints a tree. It computes nothing that a server has to compute,
-// keeps no state, and does not decide where a statement runs.
+// It edits the client's original text instead of printing a syntax tree. It is stateless and does not evaluate expressions.
 package rewrite
 
 import (
@@ -15,52 +12,51 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Values are what a session knows of itself.
+// Values is the session state available for substitution.
 type Values struct {
 	User, Host   string
 	Keyspace     string // "" when none is selected
-	Version      string // as announced, a prefix 5.5.5- is dropped
+	Version      string // as announced; a 5.5.5- prefix is dropped
 	ConnectionID uint32
 	LastInsertID uint64
 	FoundRows    uint64
 	RowCount     int64  // -1 after a result set or an error
 	TxnMode      string // transaction_mode
-	Warnings     int    // of all levels
-	Errors       int    // those of level Error
+	Warnings     int    // count for all levels
+	Errors       int    // count for level Error
 	WaitTimeout  time.Duration
-	MaxPacket    int // bytes of one command
+	MaxPacket    int // maximum command size in bytes
 	// UserVars maps lower-case names to SQL literals.
 	UserVars map[string]string
 }
 
-// Result is the outcome of looking for the session's own names in a statement.
+// Result describes a rewritten statement and its use of session state.
 type Result struct {
 	SQL     []byte   // the changed text; nil when nothing was changed
-	Assigns []string // user variables that the statement itself assigns: they are read back afterwards
-	Reads   []string // user variables that such a statement reads: they are set before
+	Assigns []string // user variables the statement assigns; read back afterwards
+	Reads   []string // user variables an assigning statement reads; set beforehand
 	Locks   Locks
-	// CountsFound says that the statement has SQL_CALC_FOUND_ROWS.
-	CountsFound bool
+	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
+	CalcFoundRows bool
 }
 
-// Locks says what a statement does with named locks.
+// Locks describes how a statement uses named locks.
 type Locks uint8
 
-// What a statement does with named locks.
+// Values of Locks.
 const (
-	NoLocks   Locks = iota
-	AsksLocks       // IS_FREE_LOCK and its like: they mean the server that has the locks
-	FreesLock       // RELEASE_LOCK, RELEASE_ALL_LOCKS
-	TakesLock       // GET_LOCK: the session keeps the connection
+	NoLocks       Locks = iota
+	InspectsLocks       // IS_FREE_LOCK, IS_USED_LOCK: must run where the locks are
+	ReleasesLock        // RELEASE_LOCK, RELEASE_ALL_LOCKS
+	AcquiresLock        // GET_LOCK: reserves the connection
 )
 
-// Statement looks for the session's own names in a statement and writes their values in, and the names that the client
-// would see for the columns where those change. sql is stmt's text; neither is changed.
+// Statement replaces references to session state with their values. It adds aliases so that the result column names stay the same. sql is the text of stmt; neither is modified.
 func Statement(stmt parse.Statement, sql []byte, mode parse.Mode, v *Values) *Result {
 	return rewrite(stmt, sql, topItems(stmt), mode, v)
 }
 
-// Expr returns an expression's text with the session's own names written in, and what it does with named locks.
+// Expr returns an expression's text with session state substituted, and its use of named locks.
 func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, error) {
 	const verb = "SELECT "
 	span := e.Range()
@@ -76,10 +72,10 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 	return string(text[len(verb):]), r.Locks, nil
 }
 
-// rewrite names the items that a substitution would rename.
+// rewrite performs the substitution and adds an alias to each of items whose column name would change.
 func rewrite(stmt parse.Statement, sql []byte, items []*parse.SelectItem, mode parse.Mode, v *Values) *Result {
-	w := &writer{v: v, out: &Result{}, assigned: map[string]bool{}}
-	parse.Walk(stmt, w.note)
+	w := &rewriter{v: v, out: &Result{}, assigned: map[string]bool{}}
+	parse.Walk(stmt, w.collect)
 	for name := range w.assigned {
 		w.out.Assigns = append(w.out.Assigns, name)
 	}
@@ -96,7 +92,7 @@ func rewrite(stmt parse.Statement, sql []byte, items []*parse.SelectItem, mode p
 		for _, it := range items {
 			if it.Alias.Name == "" && !it.Star && it.Start <= n.Range().Start && n.Range().End <= it.End {
 				edits.Insert(it.End, " AS "+Ident(parse.ColumnName(sql, *it, mode)))
-				it.Alias.Name = "-" // once
+				it.Alias.Name = "-" // add the alias only once
 			}
 		}
 		return false
@@ -107,15 +103,15 @@ func rewrite(stmt parse.Statement, sql []byte, items []*parse.SelectItem, mode p
 	return w.out
 }
 
-// writer is one statement's rewriting.
-type writer struct {
+// rewriter holds the state for rewriting one statement.
+type rewriter struct {
 	v        *Values
 	out      *Result
 	assigned map[string]bool // lower-case names of user variables that the statement assigns
 }
 
-// note gathers what the statement assigns and needs.
-func (w *writer) note(n parse.Node) bool {
+// collect records the statement's variable assignments, named lock functions and SQL_CALC_FOUND_ROWS.
+func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
 	case *parse.Binary:
 		if v, ok := x.Left.(*parse.Variable); ok && x.Op == ":=" && !v.System {
@@ -128,10 +124,10 @@ func (w *writer) note(n parse.Node) bool {
 			}
 		}
 		for _, o := range x.Options {
-			w.out.CountsFound = w.out.CountsFound || o.Name == "SQL_CALC_FOUND_ROWS"
+			w.out.CalcFoundRows = w.out.CalcFoundRows || o.Name == "SQL_CALC_FOUND_ROWS"
 		}
 	case *parse.CallStmt:
-		for _, a := range x.Args { // what is a variable may be an OUT parameter
+		for _, a := range x.Args { // a variable argument may be an OUT parameter
 			if v, ok := a.(*parse.Variable); ok && !v.System {
 				w.assigned[strings.ToLower(v.Name)] = true
 			}
@@ -139,11 +135,11 @@ func (w *writer) note(n parse.Node) bool {
 	case *parse.FuncCall:
 		switch x.Name {
 		case "GET_LOCK":
-			w.out.Locks = TakesLock
+			w.out.Locks = AcquiresLock
 		case "RELEASE_LOCK", "RELEASE_ALL_LOCKS":
-			w.out.Locks = max(w.out.Locks, FreesLock)
+			w.out.Locks = max(w.out.Locks, ReleasesLock)
 		case "IS_USED_LOCK", "IS_FREE_LOCK":
-			w.out.Locks = max(w.out.Locks, AsksLocks)
+			w.out.Locks = max(w.out.Locks, InspectsLocks)
 		}
 	}
 	return true
@@ -170,8 +166,8 @@ func topItems(stmt parse.Statement) []*parse.SelectItem {
 	}
 }
 
-// value returns the text that stands for a node, if the node is one of the session's own names.
-func (w *writer) value(n parse.Node) (string, bool) {
+// value returns the replacement text for n if n refers to session state.
+func (w *rewriter) value(n parse.Node) (string, bool) {
 	switch x := n.(type) {
 	case *parse.Variable:
 		if x.System {
@@ -191,7 +187,7 @@ func (w *writer) value(n parse.Node) (string, bool) {
 	return "", false
 }
 
-func (w *writer) userVariable(name string) (string, bool) {
+func (w *rewriter) userVariable(name string) (string, bool) {
 	if w.assigned[name] {
 		return "", false
 	}
@@ -207,7 +203,7 @@ func (w *writer) userVariable(name string) (string, bool) {
 	return "NULL", true
 }
 
-func (w *writer) function(x *parse.FuncCall) (string, bool) {
+func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 	v := w.v
 	switch x.Name {
 	case "LAST_INSERT_ID":
@@ -239,7 +235,7 @@ func (w *writer) function(x *parse.FuncCall) (string, bool) {
 	return "", false
 }
 
-func (w *writer) systemVariable(x *parse.Variable) (string, bool) {
+func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 	v := w.v
 	switch x.Name {
 	case "version":
@@ -272,8 +268,7 @@ func (w *writer) systemVariable(x *parse.Variable) (string, bool) {
 	return "", false
 }
 
-// ShownVersion is a server's version as its VERSION() has it: without the prefix that MariaDB 10 puts before it in the
-// handshake.
+// ShownVersion returns the version as VERSION() reports it, without the prefix that MariaDB 10 adds in the handshake.
 func ShownVersion(announced string) string { return strings.TrimPrefix(announced, "5.5.5-") }
 
 // VersionNumber turns 9.7.4-pelorus or 5.5.5-10.11.19-MariaDB into the number that versioned comments compare with.
@@ -284,12 +279,12 @@ func VersionNumber(announced string) int {
 		for end < len(f) && f[end] >= '0' && f[end] <= '9' {
 			end++
 		}
-		n[i], _ = strconv.Atoi(f[:end]) // no digits are 0
+		n[i], _ = strconv.Atoi(f[:end]) // 0 if there are no digits
 	}
 	return n[0]*10000 + n[1]*100 + n[2]
 }
 
-// EndsTransaction tells the statements that end a transaction on a server.
+// EndsTransaction reports whether st causes an implicit commit.
 func EndsTransaction(st parse.Statement) bool {
 	switch t := st.(type) {
 	case *parse.LockTablesStmt:
@@ -300,8 +295,8 @@ func EndsTransaction(st parse.Statement) bool {
 	return false
 }
 
-// Temporary tells the statements that make or drop temporary tables.
-func Temporary(st parse.Statement) bool {
+// IsTemporaryDDL reports whether st creates or drops a temporary table.
+func IsTemporaryDDL(st parse.Statement) bool {
 	d, ok := st.(*parse.DDLStmt)
 	return ok && d.Temporary
 }

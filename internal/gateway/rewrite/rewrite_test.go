@@ -18,7 +18,7 @@ func TestVersionNumber(t *testing.T) {
 	}
 }
 
-func TestNamesSidecar(t *testing.T) {
+func TestReferencesSidecar(t *testing.T) {
 	for sql, want := range map[string]bool{
 		"SELECT 1":                                  false,
 		"SELECT * FROM _pelorus.redo":               true,
@@ -35,25 +35,25 @@ func TestNamesSidecar(t *testing.T) {
 		if !ok {
 			slots = nil
 		}
-		if got := NamesSidecar([]byte(sql), slots); got != want {
+		if got := ReferencesSidecar([]byte(sql), slots); got != want {
 			t.Errorf("%s: %v", sql, got)
 		}
 	}
 }
 
-func TestGives(t *testing.T) {
+func TestContainsNumber(t *testing.T) {
 	for sql, want := range map[string]bool{
 		"INSERT INTO t VALUES (7)": true, "INSERT INTO t VALUES ('7')": true, `INSERT INTO t VALUES ("a", 7)`: true,
 		"INSERT INTO t VALUES (70, 'x7', '', 7.5)": false, "INSERT INTO t7 VALUES ()": false,
 	} {
 		_, slots, _ := parse.Fingerprint([]byte(sql), parse.Mode{}, nil)
-		if got := Gives([]byte(sql), slots, nil, 7); got != want {
+		if got := ContainsNumber([]byte(sql), slots, nil, 7); got != want {
 			t.Errorf("%s: %v, want %v", sql, got, want)
 		}
 	}
 	for _, p := range []wire.Param{wire.IntParam(7), wire.UintParam(7), wire.FloatParam(7), wire.TextParam("7"), wire.BlobParam([]byte("7"))} {
-		if !Gives(nil, nil, []wire.Param{wire.NullParam(), p}, 7) || Gives(nil, nil, []wire.Param{wire.NullParam(), p}, 8) {
-			t.Errorf("%+v is not taken for 7", p)
+		if !ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 7) || ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 8) {
+			t.Errorf("%+v must match 7 and not 8", p)
 		}
 	}
 }
@@ -132,7 +132,7 @@ func TestStatement(t *testing.T) {
 	}
 }
 
-func TestStatementNeeds(t *testing.T) {
+func TestStatementSessionUsage(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SELECT 1":                                    "",
 		"SELECT @a := @b + 1":                         "assigns a; reads b; ",
@@ -155,7 +155,7 @@ func TestStatementNeeds(t *testing.T) {
 		if len(r.Reads) > 0 {
 			got += "reads " + strings.Join(r.Reads, ",") + "; "
 		}
-		if r.CountsFound {
+		if r.CalcFoundRows {
 			got += "counts; "
 		}
 		got += []string{"", "asks locks; ", "frees locks; ", "takes locks; "}[r.Locks]
@@ -173,7 +173,7 @@ func TestExpr(t *testing.T) {
 	}
 	v := &Values{User: "u", Host: "h", UserVars: map[string]string{"a": "'n'"}}
 	got, locks, err := Expr(stmt.(*parse.SetStmt).Items[0].Value, []byte(sql), parse.Mode{}, v)
-	if want := "GET_LOCK(CONCAT(('n'), 'u@h'), 1)"; got != want || locks != TakesLock || err != nil {
+	if want := "GET_LOCK(CONCAT(('n'), 'u@h'), 1)"; got != want || locks != AcquiresLock || err != nil {
 		t.Errorf("%s (locks %d, %v), want %s", got, locks, err, want)
 	}
 }

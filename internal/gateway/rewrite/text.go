@@ -11,10 +11,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Ident writes a name in backticks.
+// Ident quotes an identifier with backticks.
 func Ident(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
-// Table writes a table's name, with its schema if it has one.
+// Table returns the quoted table name, qualified with its schema if it has one.
 func Table(t parse.TableName) string {
 	if t.Schema.Name != "" {
 		return Ident(t.Schema.Name) + "." + Ident(t.Name.Name)
@@ -22,7 +22,7 @@ func Table(t parse.TableName) string {
 	return Ident(t.Name.Name)
 }
 
-// String writes a string that reads the same with and without NO_BACKSLASH_ESCAPES.
+// String returns a string literal that has the same meaning with and without NO_BACKSLASH_ESCAPES.
 func String(v string) string {
 	if strings.ContainsRune(v, '\\') {
 		return fmt.Sprintf("_utf8mb4 x'%x'", v)
@@ -30,9 +30,9 @@ func String(v string) string {
 	return "'" + strings.ReplaceAll(v, "'", "''") + "'"
 }
 
-// Literal writes a column's value of the text protocol as SQL; nil is NULL.
+// Literal converts a text protocol value to a SQL literal; nil is NULL.
 func Literal(col wire.Column, v []byte) string {
-	const binary = 63 // the character set of what is no text
+	const binary = 63 // ID of the binary character set
 	switch {
 	case v == nil:
 		return "NULL"
@@ -64,7 +64,7 @@ func isNumber(t byte) bool {
 	return false
 }
 
-// Unquote returns what a literal of a string says, also one in hexadecimal digits as Literal makes them.
+// Unquote returns the value of a string literal, including the hexadecimal forms that Literal produces.
 func Unquote(literal string, mode parse.Mode) string {
 	if _, digits, ok := strings.Cut(strings.TrimSuffix(literal, "'"), "x'"); ok && !strings.HasPrefix(literal, "'") && !strings.HasPrefix(literal, `"`) {
 		if text, err := hex.DecodeString(digits); err == nil {
@@ -75,7 +75,7 @@ func Unquote(literal string, mode parse.Mode) string {
 	return string(parse.Unquote([]byte(literal), slot, mode, nil))
 }
 
-// Params replaces the parameters of a text by literals, and says how many parameters there are.
+// Params replaces the placeholders in sql with literals. It also returns the number of placeholders.
 func Params(sql []byte, slots []parse.Slot, values [][]byte) ([]byte, int) {
 	out := make([]byte, 0, len(sql)+64)
 	at, n := 0, 0
@@ -92,9 +92,9 @@ func Params(sql []byte, slots []parse.Slot, values [][]byte) ([]byte, int) {
 	return append(out, sql[at:]...), n
 }
 
-// Gives says whether one of a statement's literals, or of its parameters, is the number.
-func Gives(sql []byte, slots []parse.Slot, params []wire.Param, n uint64) bool {
-	is := func(text []byte) bool {
+// ContainsNumber reports whether any literal or parameter of the statement equals n.
+func ContainsNumber(sql []byte, slots []parse.Slot, params []wire.Param, n uint64) bool {
+	matches := func(text []byte) bool {
 		const digits = 20
 		text = bytes.Trim(text, `'"`)
 		if len(text) == 0 || len(text) > digits || text[0] < '0' || text[0] > '9' {
@@ -104,26 +104,26 @@ func Gives(sql []byte, slots []parse.Slot, params []wire.Param, n uint64) bool {
 		return err == nil && v == n
 	}
 	for _, sl := range slots {
-		if int(sl.End) <= len(sql) && is(sql[sl.Start:sl.End]) {
+		if int(sl.End) <= len(sql) && matches(sql[sl.Start:sl.End]) {
 			return true
 		}
 	}
 	for i := range params {
 		p := &params[i]
-		whole, isWhole := p.Int()
+		integer, isInteger := p.Int()
 		double, isDouble := p.Float()
-		if isWhole && whole == n || isDouble && double == float64(n) || p.IsBytes() && is(p.Raw) {
+		if isInteger && integer == n || isDouble && double == float64(n) || p.IsBytes() && matches(p.Raw) {
 			return true
 		}
 	}
 	return false
 }
 
-// Sidecar is the database that belongs to Pelorus itself.
+// Sidecar is the name of Pelorus's internal database.
 const Sidecar = "_pelorus"
 
-// NamesSidecar says whether a statement names Pelorus' own database outside its literals.
-func NamesSidecar(sql []byte, slots []parse.Slot) bool {
+// ReferencesSidecar reports whether a statement mentions the sidecar database outside its literals.
+func ReferencesSidecar(sql []byte, slots []parse.Slot) bool {
 	if !containsFold(sql, Sidecar) {
 		return false
 	}
@@ -151,10 +151,10 @@ func containsFold(b []byte, lower string) bool {
 	return false
 }
 
-// Blank says whether there is nothing but blanks and semicolons.
+// Blank reports whether sql contains only whitespace and semicolons.
 func Blank(sql []byte) bool { return len(bytes.Trim(sql, " \t\r\n;")) == 0 }
 
-// Empty says whether there is nothing but blanks, semicolons and comments that servers do not read either.
+// Empty reports whether sql contains only whitespace, semicolons and non-executable comments.
 func Empty(sql []byte) bool {
 	for {
 		sql = bytes.TrimLeft(sql, " \t\r\n;")

@@ -12,31 +12,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// handOverTime is how long a lost write waits for the word on how its reign has ended. From the end of the old primary's sessions to the
-// record of the next reign it takes what the next primary needs for the last position, and a write of etcd: some ten milliseconds.
-// Where a server died and comes back by itself all who had sent it something wait for that long in vain, so more is not better.
-const handOverTime = 2 * time.Second
+// reparentOutcomeTimeout is how long a write that lost its connection waits to learn how the primary term ended. In a planned reparent, the new term is recorded tens of milliseconds after the old primary closes its sessions. That is the time for the new primary to catch up, plus one etcd write. A longer timeout would hurt: if a server crashes and restarts without a reparent, every in-flight write waits for all of it.
+const reparentOutcomeTimeout = 2 * time.Second
 
-// ChangedNothing says whether what was sent to a shard's primary, and was lost with the connection by err, certainly has changed nothing: because
-// the server was handing its reign over, had become read-only, and had answered on this connection all that it had done before.
-// It waits until the next reign is known, for at most handOverTime or until ctx ends. false says that nobody knows.
+// WriteNotApplied reports whether a write to the shard's primary, whose connection was lost with err, definitely had no effect. This is known after a planned reparent in which the connection was idle when the server was already read-only. It waits for the next primary term for up to reparentOutcomeTimeout, or until ctx is done. A false result means that the outcome is unknown.
 //
-// That an answer is not on its way any more is known only if the server itself has ended the connection: then all that it sent has come
-// before the end. A connection that this gateway has cut proves nothing, and nobody else may end any between the two.
-func (r *Router) ChangedNothing(ctx context.Context, sh *target.Shard, c *pool.Conn, err error) bool {
-	if !r.Scope.Primary() || !endedByServer(err) || !r.Queue.enter(r.Bytes) {
+// The proof holds only if the server closed the connection, because every response it sent has then been received. A connection closed by this gateway proves nothing. Nothing between the gateway and the server, such as a proxy, may close connections.
+func (r *Router) WriteNotApplied(ctx context.Context, sh *target.Shard, c *pool.Conn, err error) bool {
+	if !r.Scope.Primary() || !closedByServer(err) || !r.Limiter.acquire(r.Bytes) {
 		return false
 	}
-	defer r.Queue.leave(r.Bytes)
-	ctx, cancel := context.WithTimeout(ctx, handOverTime)
+	defer r.Limiter.release(r.Bytes)
+	ctx, cancel := context.WithTimeout(ctx, reparentOutcomeTimeout)
 	defer cancel()
 	for {
 		changed := r.Targets.Changed()
-		if now := r.known(sh); now != nil {
-			if now.LeftIdle(c) {
+		if current := r.lookupShard(sh); current != nil {
+			if current.WasIdleAtDemotion(c) {
 				return true
 			}
-			if now.Primary != nil && now.Primary.Pool != c.Pool() {
+			if current.Primary != nil && current.Primary.Pool != c.Pool() {
 				return false
 			}
 		}
@@ -48,21 +43,19 @@ func (r *Router) ChangedNothing(ctx context.Context, sh *target.Shard, c *pool.C
 	}
 }
 
-// known returns a shard as it is known now, whether it serves or not; nil if it is no more.
-func (r *Router) known(sh *target.Shard) *target.Shard {
-	ks := r.Targets.Now(sh)
+// lookupShard returns the current state of sh, serving or not, or nil if it no longer exists.
+func (r *Router) lookupShard(sh *target.Shard) *target.Shard {
+	ks := r.Targets.CurrentKeyspace(sh)
 	if ks == nil {
 		return nil
 	}
-	return ks.Known(sh.Name)
+	return ks.LookupShard(sh.Name)
 }
 
-// endedByServer says whether a connection was lost by what its server did: it said good-bye, ended the stream, or reset it, before the command was
-// sent or instead of an answer. A system resets a connection that is closed before all that had come was read: then the server has not
-// even seen the command, since no more than one is ever under way.
-func endedByServer(err error) bool {
+// closedByServer reports whether the server ended the connection with a disconnect error, EOF or a TCP reset, either before the command was sent or instead of responding. The kernel sends a reset when a socket with unread data is closed. The server then never saw the command, because only one is in flight at a time.
+func closedByServer(err error) bool {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
-		return GoingDown(my)
+		return IsDisconnect(my)
 	}
 	return errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
 }

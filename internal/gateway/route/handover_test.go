@@ -11,8 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// TestEndedByServer: only what the server itself has done to a connection says that no answer is on its way.
-func TestEndedByServer(t *testing.T) {
+// Only a close by the server proves that no response is still in flight.
+func TestClosedByServer(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want bool
@@ -26,7 +26,7 @@ func TestEndedByServer(t *testing.T) {
 		{context.Canceled, false},
 		{errors.New("use of closed network connection"), false},
 	} {
-		if got := endedByServer(fmt.Errorf("read answer: %w", c.err)); got != c.want {
+		if got := closedByServer(fmt.Errorf("read answer: %w", c.err)); got != c.want {
 			t.Errorf("%v: %v, want %v", c.err, got, c.want)
 		}
 	}

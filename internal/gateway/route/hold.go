@@ -13,216 +13,211 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Server errors that tell of a change of primary.
+// Server errors that can result from a reparent.
 const (
 	errnoOptionPrevents = 1290 // read_only among other options
 	errnoReadOnlyMode   = 1836
 	errnoOfflineMode    = 3032
 	errnoWriteFile      = 1026
-	errnoBinlog         = 1598 // the binary log cannot be written, or would not be right
+	errnoBinlog         = 1598 // the binlog cannot be written, or logging would be unsafe
 	errnoShutdown       = 1053
-	errnoKilled         = 1927 // MariaDB's farewell on a connection that was killed
-	errnoSessionKilled  = 3169 // MySQL's
-	errnoInactive       = 4031 // MySQL's to a client that was silent for too long; to MariaDB it is something else
+	errnoKilled         = 1927 // MariaDB: the connection was killed
+	errnoSessionKilled  = 3169 // MySQL: the session was killed
+	errnoInactive       = 4031 // MySQL: idle timeout; an unrelated error in MariaDB
 	errnoInterrupted    = 1317
 )
 
 const (
-	// fencedStep is how long a statement waits before it tries a server again that refused it, unless the topology changes
-	// before. It is long against the time of a statement, so that hardly any is under way when the server cuts its
-	// clients off, and longer than a connection may lie in its pool without being looked at.
-	fencedStep = 500 * time.Millisecond
-	// openingStep is the same for a server that reigns since and has not been opened yet. One of those who wait tries more often.
-	openingStep = 50 * time.Millisecond
-	lookingStep = 5 * time.Millisecond
+	// fencedRetryDelay is the delay before a statement retries a server that rejected it, unless the topology changes first. It is long compared with a statement, so few are in flight when the fenced server kills its connections. It also exceeds the idle time after which the pool checks a connection.
+	fencedRetryDelay = 500 * time.Millisecond
+	// promotionRetryDelay is the retry delay for a new primary that is not writable yet. One of the waiting statements probes it more often, every probeRetryDelay.
+	promotionRetryDelay = 50 * time.Millisecond
+	probeRetryDelay     = 5 * time.Millisecond
 )
 
-// GoingDown tells the server errors that say good-bye: the connection is of no use any more. Like a connection that breaks they leave open
-// whether a write that was sent has happened.
-func GoingDown(my *wire.MySQLError) bool {
+// IsDisconnect reports whether the error means that the server is closing the connection. As with a broken connection, the outcome of an in-flight write is unknown.
+func IsDisconnect(my *wire.MySQLError) bool {
 	switch my.Errno {
 	case errnoShutdown, errnoKilled, errnoSessionKilled:
 		return true
 	case errnoInactive:
 		return strings.Contains(my.Message, "disconnected by the server")
-	case errnoBinlog: // with binlog_error_action=ABORT_SERVER; what it has written before it commits when it is started again
+	case errnoBinlog: // binlog_error_action=ABORT_SERVER; crash recovery commits what was logged
 		return strings.Contains(strings.ToLower(my.Message), "abort")
 	}
 	return false
 }
 
-// Undecided says whether an error leaves open whether a COMMIT has happened: the connection broke, the server says good-bye, or the
-// statement was killed, which servers also say after they have committed, or a file could not be written, which may be said of the binary log
-// when it has the transaction.
-func Undecided(err error) bool {
+// IsCommitInDoubt reports whether err leaves the outcome of a COMMIT unknown. This is true if:
+//   - the connection broke or the server is closing it;
+//   - the statement was killed, which servers can report after committing;
+//   - a file write failed, which can happen after the transaction reached the binlog.
+func IsCommitInDoubt(err error) bool {
 	var my *wire.MySQLError
-	return !errors.As(err, &my) || my.Errno == errnoInterrupted || my.Errno == errnoWriteFile || GoingDown(my)
+	return !errors.As(err, &my) || my.Errno == errnoInterrupted || my.Errno == errnoWriteFile || IsDisconnect(my)
 }
 
-// ChangesPrimary tells the server errors that may come of a change of primary and not of the statement.
-func ChangesPrimary(my *wire.MySQLError) bool {
-	return my.Errno == errnoOptionPrevents || my.Errno == errnoReadOnlyMode || GoingDown(my)
+// IsReparentError reports whether a server error may be caused by a reparent rather than by the statement.
+func IsReparentError(my *wire.MySQLError) bool {
+	return my.Errno == errnoOptionPrevents || my.Errno == errnoReadOnlyMode || IsDisconnect(my)
 }
 
-// Holding is a statement outside a transaction that waits for its shard to take it: while a primary hands over or is
-// replaced, and at most for the router's WaitPrimary. The zero value is one that has not waited yet.
-type Holding struct {
-	until time.Time
-	first string // the address that refused it first
-	full  error  // why it is not held any longer, though there is time: no place in the queue, or ErrMoved
+// BufferState tracks the failover buffering of one statement outside a transaction. The statement waits for a writable primary for up to Router.WaitPrimary. The zero value has not been buffered yet.
+type BufferState struct {
+	deadline  time.Time
+	firstAddr string // the first server that rejected the statement
+	stopErr   error  // why buffering stopped early: buffer full, or ErrMoved
 }
 
-// Or returns the error for the client when Hold returned false after err: err itself, unless too many wait already.
-func (h *Holding) Or(err error) error {
-	if h.full != nil {
-		return h.full
+// ErrOr returns the error for the client after Buffer returned false: the reason why buffering stopped early, or else err.
+func (h *BufferState) ErrOr(err error) error {
+	if h.stopErr != nil {
+		return h.stopErr
 	}
 	return err
 }
 
-// RefusedWrite says whether a server's error is that it is read-only.
-func RefusedWrite(my *wire.MySQLError) bool {
+// IsReadOnly reports whether the server rejected a write because it is read-only.
+func IsReadOnly(my *wire.MySQLError) bool {
 	return my.Errno == errnoReadOnlyMode || my.Errno == errnoOptionPrevents && strings.Contains(my.Message, "read-only")
 }
 
-// KeptOut says whether a connection could not be had because the server's shard does not serve, or not yet.
-func KeptOut(err error) bool {
+// IsAccountLocked reports whether a login failed because the application account is locked, which is the case while the shard is not serving.
+func IsAccountLocked(err error) bool {
 	my, ok := errors.AsType[*wire.MySQLError](err)
 	return ok && flavor.IsAccountLocked(my.Errno)
 }
 
-// Unreachable says whether a connection could not be had because its server is down, closed to clients, or going down.
-func Unreachable(err error) bool {
+// IsUnreachable reports whether a connection attempt failed because the server is down, shutting down or not accepting clients.
+func IsUnreachable(err error) bool {
 	var my *wire.MySQLError
 	if errors.As(err, &my) {
-		return my.Errno == errnoOfflineMode || GoingDown(my) || KeptOut(err)
+		return my.Errno == errnoOfflineMode || IsDisconnect(my) || IsAccountLocked(err)
 	}
 	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled)
 }
 
-// Hold waits until it is worth trying the statement again, after ep did not take it, and returns who to try. It returns
-// false when the statement has waited long enough, is not for a primary, or ctx ended.
-func (r *Router) Hold(ctx context.Context, h *Holding, sh *target.Shard, ep *target.Endpoint) (*target.Endpoint, bool) {
+// Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint to retry on. It returns false if buffering timed out or stopped early, the statement is not for a primary, or ctx is done.
+func (r *Router) Buffer(ctx context.Context, h *BufferState, sh *target.Shard, ep *target.Endpoint) (*target.Endpoint, bool) {
 	if !r.Scope.Primary() {
 		return nil, false
 	}
-	if !r.Queue.enter(r.Bytes) {
-		h.full = tooMany(sh)
+	if !r.Limiter.acquire(r.Bytes) {
+		h.stopErr = bufferFullError(sh)
 		return nil, false
 	}
-	defer r.Queue.leave(r.Bytes)
-	if h.until.IsZero() {
-		h.until, h.first = time.Now().Add(r.WaitPrimary), ep.Addr
+	defer r.Limiter.release(r.Bytes)
+	if h.deadline.IsZero() {
+		h.deadline, h.firstAddr = time.Now().Add(r.WaitPrimary), ep.Addr
 	}
-	ctx, cancel := context.WithDeadline(ctx, h.until)
+	ctx, cancel := context.WithDeadline(ctx, h.deadline)
 	defer cancel()
-	var step time.Duration
-	var opened <-chan struct{}
-	opening := ep.Addr != h.first || ep.Opening()
-	if !opening {
-		step = r.closedStep()
+	var delay time.Duration
+	var writable <-chan struct{}
+	promoting := ep.Addr != h.firstAddr || ep.AwaitingWritable()
+	if !promoting {
+		delay = r.readOnlyRetryDelay()
 	} else {
-		var looks bool
-		var leave func()
-		opened, looks, leave = ep.AwaitOpen()
-		defer leave()
-		if step = openingStep; looks {
-			step = lookingStep
+		var isProber bool
+		var done func()
+		writable, isProber, done = ep.WatchWritable()
+		defer done()
+		if delay = promotionRetryDelay; isProber {
+			delay = probeRetryDelay
 		}
 	}
-	timer := time.NewTimer(step)
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
-	for over := false; ; {
+	for retryDue := false; ; {
 		changed := r.Targets.Changed()
 		if r.Targets.Moved(sh) {
-			h.full = moved(sh)
+			h.stopErr = movedError(sh)
 			return nil, false
 		}
-		now := r.reigning(sh)
-		if now != nil && (over || now.Addr != ep.Addr) {
-			return now, ctx.Err() == nil
+		current := r.currentPrimary(sh)
+		if current != nil && (retryDue || current.Addr != ep.Addr) {
+			return current, ctx.Err() == nil
 		}
 		select {
 		case <-changed:
-			// An event that leaves this shard as it is may still be the one after which its primary is open.
-			over = over || opening
-		case <-opened:
-			over = true
+			// The new primary may have become writable even if this topology change did not affect the shard's record.
+			retryDue = retryDue || promoting
+		case <-writable:
+			retryDue = true
 		case <-timer.C:
-			over = true
+			retryDue = true
 		case <-ctx.Done():
 			return nil, false
 		}
 	}
 }
 
-// closedStep is how long a statement waits before it tries a server again that is closed to writes.
-func (r *Router) closedStep() time.Duration {
-	if r.Targets.JustRouted() { // it is the table that is closed, and will be open in a moment
-		return openingStep
+// readOnlyRetryDelay returns the delay before retrying a server that rejected a write.
+func (r *Router) readOnlyRetryDelay() time.Duration {
+	if r.Targets.RulesRecentlyChanged() { // the table's write block is lifted shortly after a cutover
+		return promotionRetryDelay
 	}
-	return fencedStep
+	return fencedRetryDelay
 }
 
-// Reigning returns the address of who reigns over a shard as it is known now, "" if nobody does or the statement is not for a primary.
-func (r *Router) Reigning(sh *target.Shard) string {
-	if now := r.reigning(sh); now != nil && r.Scope.Primary() {
-		return now.Addr
+// PrimaryAddr returns the address of the shard's current primary. It returns "" if there is none or the session does not target primaries.
+func (r *Router) PrimaryAddr(sh *target.Shard) string {
+	if current := r.currentPrimary(sh); current != nil && r.Scope.Primary() {
+		return current.Addr
 	}
 	return ""
 }
 
-// reigning returns the primary of a shard as it is known now, nil if there is none.
-func (r *Router) reigning(sh *target.Shard) *target.Endpoint {
-	if now := r.now(sh); now != nil {
-		return now.Primary
+// currentPrimary returns the shard's current primary, or nil.
+func (r *Router) currentPrimary(sh *target.Shard) *target.Endpoint {
+	if current := r.currentShard(sh); current != nil {
+		return current.Primary
 	}
 	return nil
 }
 
-// now returns a shard as it is known now, nil if it serves no more.
-func (r *Router) now(sh *target.Shard) *target.Shard {
-	ks := r.Targets.Now(sh)
+// currentShard returns the current state of sh, or nil if it is no longer serving.
+func (r *Router) currentShard(sh *target.Shard) *target.Shard {
+	ks := r.Targets.CurrentKeyspace(sh)
 	if ks == nil {
 		return nil
 	}
 	return ks.Shard(sh.Name)
 }
 
-// HoldPlan is Hold for a plan over several shards that failed with err, of which nothing has reached the client and nothing
-// is left on a server. It waits no longer than until.
-func (r *Router) HoldPlan(ctx context.Context, until time.Time, err error) bool {
-	if !passes(err) || !r.Queue.enter(r.Bytes) {
+// BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to retry. The failed attempt must not have sent anything to the client or left changes on a server. It waits until deadline at most.
+func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) bool {
+	if !isTransient(err) || !r.Limiter.acquire(r.Bytes) {
 		return false
 	}
-	defer r.Queue.leave(r.Bytes)
-	ctx, cancel := context.WithDeadline(ctx, until)
+	defer r.Limiter.release(r.Bytes)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	return r.Await(ctx)
+	return r.WaitBeforeRetry(ctx)
 }
 
-// passes says whether an error comes of a change of primary, or of rows that are being moved, and not of the statement.
-func passes(err error) bool {
-	my, answered := errors.AsType[*wire.MySQLError](err)
-	closed := answered && (RefusedWrite(my) || Unreachable(my))
+// isTransient reports whether err was caused by a reparent or cutover rather than by the statement.
+func isTransient(err error) bool {
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	unavailable := fromServer && (IsReadOnly(my) || IsUnreachable(my))
 	e, coded := errcode.Of(err)
 	if !coded {
-		return closed
+		return unavailable
 	}
 	switch e.Code() {
 	case errcode.ServerUnreachable, errcode.TxnRolledBack:
 		return true
 	case errcode.PrepareFailed:
-		return closed || !answered
-	case errcode.SequenceMissing: // its values are taken before anything is written
-		return closed || errcode.Has(err, errcode.ServerUnreachable)
+		return unavailable || !fromServer
+	case errcode.SequenceMissing: // sequence values are allocated before any write
+		return unavailable || errcode.Has(err, errcode.ServerUnreachable)
 	}
 	return false
 }
 
-// Await waits for news of the topology, or for as long as a closed server is given, and says whether ctx goes on.
-func (r *Router) Await(ctx context.Context) bool {
-	timer := time.NewTimer(r.closedStep())
+// WaitBeforeRetry waits for a topology change or for the read-only retry delay. It returns false if ctx is done.
+func (r *Router) WaitBeforeRetry(ctx context.Context) bool {
+	timer := time.NewTimer(r.readOnlyRetryDelay())
 	defer timer.Stop()
 	select {
 	case <-r.Targets.Changed():

@@ -19,15 +19,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestHoldOpening: of the statements that wait for the next primary to open one tries often, the others now and then, whether the primary
-// before has refused them or they came later.
-func TestHoldOpening(t *testing.T) {
-	for name, first := range map[string]string{"refused by the primary before": "10.0.0.1:3306", "new": "10.0.0.2:3306"} {
-		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { holdOpening(t, first) }) })
+// TestBufferUsesSingleProber checks that, of the statements waiting for a new primary to become writable, only one retries frequently. This applies both to statements that the old primary rejected and to later ones.
+func TestBufferUsesSingleProber(t *testing.T) {
+	for name, first := range map[string]string{"rejected by the old primary": "10.0.0.1:3306", "new": "10.0.0.2:3306"} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { testBufferUsesSingleProber(t, first) }) })
 	}
 }
 
-func holdOpening(t *testing.T, first string) {
+func testBufferUsesSingleProber(t *testing.T, first string) {
 	store := mem.New()
 	defer store.Close()
 	top := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
@@ -59,20 +58,20 @@ func holdOpening(t *testing.T, first string) {
 
 	began := time.Now()
 	waits := make([]time.Duration, 3)
-	var held sync.WaitGroup
+	var buffered sync.WaitGroup
 	for i := range waits {
-		held.Go(func() {
+		buffered.Go(func() {
 			r := Router{Targets: w, Scope: &Scope{}, WaitPrimary: time.Minute}
-			h := Holding{until: began.Add(time.Minute), first: first}
-			if ep, ok := r.Hold(t.Context(), &h, sh, sh.Primary); !ok || ep.Alias != "z-2" {
+			h := BufferState{deadline: began.Add(time.Minute), firstAddr: first}
+			if ep, ok := r.Buffer(t.Context(), &h, sh, sh.Primary); !ok || ep.Alias != "z-2" {
 				t.Errorf("%v, %v", ep, ok)
 			}
 			waits[i] = time.Since(began)
 		})
 	}
-	held.Wait()
+	buffered.Wait()
 	slices.Sort(waits)
-	if want := []time.Duration{lookingStep, openingStep, openingStep}; !slices.Equal(waits, want) {
-		t.Errorf("they waited %v, want %v", waits, want)
+	if want := []time.Duration{probeRetryDelay, promotionRetryDelay, promotionRetryDelay}; !slices.Equal(waits, want) {
+		t.Errorf("retry delays are %v, want %v", waits, want)
 	}
 }

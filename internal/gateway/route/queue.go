@@ -7,40 +7,39 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/target"
 )
 
-// Queue bounds the statements of a gateway that wait for a primary at the same time. Those beyond it are refused at once,
-// with an error after which clients may try again. The nil Queue has no bounds. Safe for concurrent use.
-type Queue struct {
+// BufferLimiter limits the statements that a gateway buffers while they wait for a primary. Statements over the limit fail immediately with a retryable error. A nil BufferLimiter is unlimited. It is safe for concurrent use.
+type BufferLimiter struct {
 	maxStatements, maxBytes int64
 	statements, bytes       atomic.Int64
 	refused                 atomic.Uint64
 }
 
-// NewQueue makes a queue of some statements and the bytes of their texts.
-func NewQueue(statements, bytes int) *Queue {
-	return &Queue{maxStatements: int64(statements), maxBytes: int64(bytes)}
+// NewBufferLimiter creates a limiter with a maximum statement count and a maximum total SQL size.
+func NewBufferLimiter(statements, bytes int) *BufferLimiter {
+	return &BufferLimiter{maxStatements: int64(statements), maxBytes: int64(bytes)}
 }
 
-// Stats returns how many statements wait now, the bytes of their texts, and how many were refused so far.
-func (q *Queue) Stats() (statements, bytes int64, refused uint64) {
+// Stats returns the number and total size of the buffered statements, and the number rejected so far.
+func (q *BufferLimiter) Stats() (statements, bytes int64, refused uint64) {
 	return q.statements.Load(), q.bytes.Load(), q.refused.Load()
 }
 
-// enter takes a place for a statement of n bytes, which leave gives back. It returns false if there is none.
-func (q *Queue) enter(n int) bool {
+// acquire admits a statement of n bytes until release is called. It returns false if the buffer is full.
+func (q *BufferLimiter) acquire(n int) bool {
 	if q == nil {
 		return true
 	}
 	statements, bytes := q.statements.Add(1), q.bytes.Add(int64(n))
 	if statements > q.maxStatements || bytes > q.maxBytes {
-		// Another that comes meanwhile may be refused as well: the queue is as good as full.
+		// A concurrent statement may be rejected too. That is acceptable, because the buffer is nearly full.
 		q.refused.Add(1)
-		q.leave(n)
+		q.release(n)
 		return false
 	}
 	return true
 }
 
-func (q *Queue) leave(n int) {
+func (q *BufferLimiter) release(n int) {
 	if q == nil {
 		return
 	}
@@ -48,7 +47,7 @@ func (q *Queue) leave(n int) {
 	q.bytes.Add(-int64(n))
 }
 
-// tooMany is the error for a statement that found no place.
-func tooMany(sh *target.Shard) error {
+// bufferFullError returns the error for a statement that does not fit in the buffer.
+func bufferFullError(sh *target.Shard) error {
 	return errcode.New(errcode.BufferFull, sh.Keyspace.Name+"/"+sh.Name)
 }

@@ -1,9 +1,6 @@
-// Package route says where a session's statement goes: which keyspace, shard and kind of server the session is in, which
-// shard a plan's values belong to, which server of the shard takes it, and how long it waits while a shard has no primary
-// or hands over to another.
+// Package route selects the shard and server for a session's statement. It resolves the session's target (keyspace, shard and tablet type) and maps a fast-path plan's values to a shard. It also buffers statements during reparents and failovers.
 //
-// It sends nothing and opens no connections. What serves a shard it takes from package target, and which value places a
-// row from the plan.
+// It gets the topology from package discovery and does not communicate with servers.
 package route
 
 import (
@@ -21,17 +18,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Scope is where a session's unqualified statements go. Scopes are interned, so that one pointer stands for all of it.
+// Scope is the target of a session's unqualified statements. Scopes are interned, so they can be compared by pointer.
 type Scope struct {
 	Keyspace string // "" when none is selected; may be a system schema such as information_schema
 	Shard    string // USE ks:shard
 	Type     string // "", "primary", "replica", "rdonly"
 }
 
-// Primary says whether statements go to primaries.
+// Primary reports whether statements are sent to primaries.
 func (s *Scope) Primary() bool { return s.Type == "" || s.Type == "primary" }
 
-// maxScopes bounds the table of scopes; past it the table starts anew, which only costs plans that are made again.
+// maxScopes limits the intern table. A full table is cleared, which only causes statements to be planned again.
 const maxScopes = 10_000
 
 // Scopes interns scopes. Safe for concurrent use.
@@ -40,10 +37,10 @@ type Scopes struct {
 	m  map[Scope]*Scope
 }
 
-// NewScopes makes an empty table.
+// NewScopes creates an empty table.
 func NewScopes() *Scopes { return &Scopes{m: map[Scope]*Scope{}} }
 
-// Intern returns the pointer that stands for the scope.
+// Intern returns the canonical pointer for s.
 func (t *Scopes) Intern(s Scope) *Scope {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -57,9 +54,8 @@ func (t *Scopes) Intern(s Scope) *Scope {
 	return &s
 }
 
-// Parse reads the name of a target as USE has it: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system schema.
-// now is the keyspace that an empty one means. The keyspace and the shard must exist.
-func Parse(snap *target.Snapshot, now, name string) (Scope, error) {
+// Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or a system schema. An omitted keyspace means currentKeyspace. The keyspace and shard must exist.
+func Parse(snap *target.Snapshot, currentKeyspace, name string) (Scope, error) {
 	ks, typ, hasType := strings.Cut(name, "@")
 	ks, shard, _ := strings.Cut(ks, ":")
 	if hasType {
@@ -70,7 +66,7 @@ func Parse(snap *target.Snapshot, now, name string) (Scope, error) {
 		}
 	}
 	if ks == "" {
-		ks = now
+		ks = currentKeyspace
 	}
 	k := snap.For(typ).Keyspaces[ks]
 	switch {
@@ -82,7 +78,7 @@ func Parse(snap *target.Snapshot, now, name string) (Scope, error) {
 	return Scope{ks, shard, typ}, nil
 }
 
-// SystemSchema says whether a name is a schema of the servers themselves.
+// SystemSchema reports whether name is a MySQL system schema.
 func SystemSchema(name string) bool {
 	switch strings.ToLower(name) {
 	case "information_schema", "performance_schema", "mysql", "sys":
@@ -91,32 +87,32 @@ func SystemSchema(name string) bool {
 	return false
 }
 
-// Router finds shards and servers for one session. Its methods but Find may be called by several goroutines at once.
+// Router selects shards and servers for one session. All methods except Find are safe for concurrent use.
 type Router struct {
 	Targets     *target.Watcher
-	WaitPrimary time.Duration // how long a statement waits for a shard that has no primary, or whose primary takes no writes
-	Spread      uint32        // spreads sessions over replicas: any number that differs between them
+	WaitPrimary time.Duration // how long a statement waits for a writable primary
+	ReplicaSeed uint32        // spreads sessions over replicas; should differ per session
 	Scope       *Scope
-	Queue       *Queue // who waits takes a place in it
-	Bytes       int    // the length of the running statement
-	// Visible says what the user may know of; nil: everything.
+	Limiter     *BufferLimiter // limits buffered statements
+	Bytes       int            // the length of the running statement
+	// Visible reports whether the user may see a keyspace. If it is nil, all keyspaces are visible.
 	Visible func(keyspace string) bool
 
-	scratch [64]byte // where Find makes keyspace ids
+	scratch [64]byte // keyspace ID buffer for Find
 }
 
-// Now is the topology as it is now for the session's statements.
-func (r *Router) Now() *target.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
+// Snapshot returns the current topology for the session's tablet type.
+func (r *Router) Snapshot() *target.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
 
-// ErrMoved says that a shard serves no more, and others have its rows. Nothing was sent: the statement is to be planned anew.
-var ErrMoved = errors.New("other shards have its rows by now")
+// ErrMoved means that a shard is no longer serving and its rows have moved to other shards. Nothing was sent, and the caller must plan the statement again.
+var ErrMoved = errors.New("its rows have moved to other shards")
 
-func moved(sh *target.Shard) error {
+func movedError(sh *target.Shard) error {
 	return errcode.Wrap(errcode.NoPrimary, ErrMoved, sh.Keyspace.Name+"/"+sh.Name)
 }
 
-// ErrNotFast says that a statement with a fast plan has to go the slow way after all; nothing was sent.
-var ErrNotFast = errors.New("not for the fast path")
+// ErrNotFast means that a statement with a fast-path plan needs the executor. Nothing was sent.
+var ErrNotFast = errors.New("statement cannot use the fast path")
 
 // Find returns the shard of a fast plan, or ErrNotFast. It does not allocate.
 func (r *Router) Find(snap *target.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (*target.Shard, error) {
@@ -140,7 +136,7 @@ func (r *Router) Find(snap *target.Snapshot, f *plan.Fast, sql []byte, slots []p
 	case plan.Unsharded, plan.AnyShard:
 		return ks.Shards[0], nil
 	case plan.Pinned:
-		return holder(ks, f.ID)
+		return shardForID(ks, f.ID)
 	}
 	d, empty, err := r.locate(f, sql, slots, params)
 	if err != nil {
@@ -148,27 +144,27 @@ func (r *Router) Find(snap *target.Snapshot, f *plan.Fast, sql []byte, slots []p
 	}
 	switch {
 	case d.Kind == vindex.DestID:
-		return holder(ks, d.ID)
+		return shardForID(ks, d.ID)
 	case d.Kind == vindex.DestNone && f.Strict:
 		return nil, ErrNotFast // the executor names the column in its error
 	case d.Kind == vindex.DestNone && empty:
-		return ks.Shards[0], nil // no row can match: any server's answer is an empty one
+		return ks.Shards[0], nil // no row can match, so any shard returns the empty result
 	}
 	return nil, ErrNotFast
 }
 
-func holder(ks *target.Keyspace, id []byte) (*target.Shard, error) {
+func shardForID(ks *target.Keyspace, id []byte) (*target.Shard, error) {
 	if sh := ks.Find(id); sh != nil {
 		return sh, nil
 	}
 	return nil, errcode.New(errcode.KeyspaceIncomplete, ks.Name, fmt.Sprintf("keyspace id %x", id))
 }
 
-// locate maps the statement's values to their place. empty says that DestNone proves that no row can match.
+// locate maps the statement's values to a destination. empty is true if a DestNone result proves that no row can match.
 func (r *Router) locate(f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (d vindex.Dest, empty bool, err error) {
 	if f.Vindex != nil {
 		v, err := f.Value.Resolve(sql, slots, params)
-		if err != nil || vindex.Fraction(v) {
+		if err != nil || vindex.IsFractional(v) {
 			return d, false, ErrNotFast
 		}
 		if d, err = f.Vindex.Map(v, r.scratch[:0]); err != nil {
@@ -190,7 +186,7 @@ func (r *Router) locate(f *plan.Fast, sql []byte, slots []parse.Slot, params []v
 	return d, false, nil
 }
 
-// AnyShard returns some serving shard: of the session's keyspace, else of any that the user may know of, since what runs there may name tables that nobody has looked for.
+// AnyShard returns a serving shard of the session's keyspace, or else of any keyspace visible to the user. Visibility matters because the statement may refer to tables that were not checked against the user's permissions.
 func (r *Router) AnyShard(snap *target.Snapshot) (*target.Shard, error) {
 	if ks := snap.Keyspaces[r.Scope.Keyspace]; ks != nil && len(ks.Shards) > 0 {
 		return ks.Shards[0], nil
@@ -208,8 +204,8 @@ func (r *Router) AnyShard(snap *target.Snapshot) (*target.Shard, error) {
 	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
 }
 
-// AnyWith returns some shard that has the tables of a plan: for what every one of them knows.
-func (r *Router) AnyWith(snap *target.Snapshot, p *plan.Plan) (*target.Shard, error) {
+// AnyShardForPlan returns any shard that has the plan's tables, for metadata requests that every such shard can answer.
+func (r *Router) AnyShardForPlan(snap *target.Snapshot, p *plan.Plan) (*target.Shard, error) {
 	name := r.Scope.Keyspace
 	if p.Fast != nil {
 		name = p.Fast.Keyspace
@@ -231,23 +227,22 @@ func (r *Router) AnyWith(snap *target.Snapshot, p *plan.Plan) (*target.Shard, er
 	return ks.Shards[0], nil
 }
 
-// LockHome returns the shard whose primary has the named locks (GET_LOCK) of all sessions: the first shard of the first
-// unsharded keyspace by name, or of the first keyspace if all are sharded. All gateways choose the same one.
-func LockHome(snap *target.Snapshot) (*target.Shard, error) {
-	var home *target.Shard
+// NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions. It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the first shard of the first keyspace. All gateways choose the same shard.
+func NamedLockShard(snap *target.Snapshot) (*target.Shard, error) {
+	var fallback *target.Shard
 	for _, n := range snap.Names() {
 		shards := snap.Keyspaces[n].Shards
 		if len(shards) == 1 {
 			return shards[0], nil
 		}
-		if home == nil && len(shards) > 0 {
-			home = shards[0]
+		if fallback == nil && len(shards) > 0 {
+			fallback = shards[0]
 		}
 	}
-	if home == nil {
+	if fallback == nil {
 		return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
 	}
-	return home, nil
+	return fallback, nil
 }
 
 // Endpoint chooses the server of a shard for the session's tablet type.
@@ -263,29 +258,29 @@ func (r *Router) Endpoint(ctx context.Context, sh *target.Shard, write bool) (*t
 	}
 	n := len(sh.Replicas)
 	for i := range n {
-		if e := sh.Replicas[(int(r.Spread)+i)%n]; e.Type == r.Scope.Type {
+		if e := sh.Replicas[(int(r.ReplicaSeed)+i)%n]; e.Type == r.Scope.Type {
 			return e, nil
 		}
 	}
 	return nil, errcode.New(errcode.NoReplica, r.Scope.Type, sh.Keyspace.Name+"/"+sh.Name)
 }
 
-// Primary returns the primary that the shard has now. If there is none it waits for one, for a bounded time.
+// Primary returns the shard's current primary. If there is none, it waits for up to WaitPrimary.
 func (r *Router) Primary(ctx context.Context, sh *target.Shard) (*target.Endpoint, error) {
-	if !r.Queue.enter(r.Bytes) {
-		return nil, tooMany(sh)
+	if !r.Limiter.acquire(r.Bytes) {
+		return nil, bufferFullError(sh)
 	}
-	defer r.Queue.leave(r.Bytes)
+	defer r.Limiter.release(r.Bytes)
 	ctx, cancel := context.WithTimeout(ctx, r.WaitPrimary)
 	defer cancel()
 	for {
 		changed := r.Targets.Changed()
-		if ks := r.Targets.Now(sh); ks != nil {
-			if now := ks.Shard(sh.Name); now != nil && now.Primary != nil {
-				return now.Primary, nil
+		if ks := r.Targets.CurrentKeyspace(sh); ks != nil {
+			if current := ks.Shard(sh.Name); current != nil && current.Primary != nil {
+				return current.Primary, nil
 			}
 			if ks.Replaced(sh) {
-				return nil, moved(sh)
+				return nil, movedError(sh)
 			}
 		}
 		select {

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// snapshot has the sharded keyspace shop and the unsharded one main.
+// snapshot returns a topology with the sharded keyspace shop and the unsharded keyspace main.
 func snapshot() *target.Snapshot {
 	shop, main := &target.Keyspace{Name: "shop"}, &target.Keyspace{Name: "main"}
 	shop.Shards = []*target.Shard{
@@ -26,8 +26,8 @@ func snapshot() *target.Snapshot {
 	return &target.Snapshot{Keyspaces: map[string]*target.Keyspace{"shop": shop, "main": main}}
 }
 
-// is compares what a call has returned with a name or an error's code.
-func is(t *testing.T, what, got string, err error, want string, code errcode.Code) {
+// expectResult compares a call's result with the expected name or error code.
+func expectResult(t *testing.T, what, got string, err error, want string, code errcode.Code) {
 	t.Helper()
 	if code == 0 && (err != nil || got != want) {
 		t.Errorf("%s: %s, %v, want %s", what, got, err, want)
@@ -58,7 +58,7 @@ func TestParse(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
 		}
-		is(t, c.name, "", err, "", c.code)
+		expectResult(t, c.name, "", err, "", c.code)
 	}
 }
 
@@ -66,7 +66,7 @@ func TestIntern(t *testing.T) {
 	table := NewScopes()
 	a := table.Intern(Scope{Keyspace: "shop"})
 	if table.Intern(Scope{Keyspace: "shop"}) != a || table.Intern(Scope{Keyspace: "main"}) == a {
-		t.Error("a pointer does not stand for one scope")
+		t.Error("scopes must have the same pointer exactly when they are equal")
 	}
 	for i := range maxScopes + 1 {
 		table.Intern(Scope{Shard: string(rune(i + 1))})
@@ -101,16 +101,16 @@ func TestFind(t *testing.T) {
 		if sh != nil {
 			got = sh.Keyspace.Name + "/" + sh.Name
 		}
-		is(t, c.what, got, err, c.want, c.code)
+		expectResult(t, c.what, got, err, c.want, c.code)
 	}
 }
 
-func TestLockHome(t *testing.T) {
+func TestNamedLockShard(t *testing.T) {
 	snap := snapshot()
-	for _, want := range []string{"main", "shop", ""} { // the unsharded one, then the first of the others
-		sh, err := LockHome(snap)
+	for _, want := range []string{"main", "shop", ""} { // the unsharded keyspace first, then the first sharded one
+		sh, err := NamedLockShard(snap)
 		if want == "" {
-			is(t, "nothing is left", "", err, "", errcode.NotReady)
+			expectResult(t, "no keyspaces", "", err, "", errcode.NotReady)
 			break
 		}
 		if err != nil || sh.Keyspace.Name != want {
@@ -139,48 +139,48 @@ func TestEndpoint(t *testing.T) {
 		{"write on a replica", "replica", 0, 1, true, "", errcode.NotOnReplica},
 		{"no replica", "replica", 0, 0, false, "", errcode.NoReplica},
 	} {
-		r := Router{Scope: &Scope{Type: c.typ}, Spread: c.spread}
+		r := Router{Scope: &Scope{Type: c.typ}, ReplicaSeed: c.spread}
 		ep, err := r.Endpoint(t.Context(), shards[c.shard], c.write)
 		got := ""
 		if ep != nil {
 			got = ep.Alias
 		}
-		is(t, c.what, got, err, c.want, c.code)
+		expectResult(t, c.what, got, err, c.want, c.code)
 	}
 }
 
-func TestQueue(t *testing.T) {
-	q := NewQueue(2, 100)
+func TestBufferLimiter(t *testing.T) {
+	q := NewBufferLimiter(2, 100)
 	for i, step := range []struct {
 		enter, leave int
 		want         bool
 	}{{60, 0, true}, {50, 0, false}, {40, 0, true}, {0, 0, false}, {0, 60, true}, {60, 0, true}} {
 		if step.leave > 0 {
-			q.leave(step.leave)
-		} else if got := q.enter(step.enter); got != step.want {
+			q.release(step.leave)
+		} else if got := q.acquire(step.enter); got != step.want {
 			t.Errorf("step %d: %v", i, got)
 		}
 	}
 	if n, bytes, refused := q.Stats(); n != 2 || bytes != 100 || refused != 2 {
 		t.Errorf("%d statements, %d bytes, %d refused", n, bytes, refused)
 	}
-	if !(*Queue)(nil).enter(1 << 40) {
-		t.Error("no queue has a bound")
+	if !(*BufferLimiter)(nil).acquire(1 << 40) {
+		t.Error("a nil limiter rejected a statement")
 	}
 }
 
-// A statement without a place in the queue is told so at once, and not that its shard has no primary.
-func TestPrimaryQueueFull(t *testing.T) {
-	r := Router{Scope: &Scope{}, Queue: NewQueue(0, 0), WaitPrimary: time.Hour}
+// If the buffer is full, a statement fails immediately with BufferFull rather than NoPrimary.
+func TestPrimaryBufferFull(t *testing.T) {
+	r := Router{Scope: &Scope{}, Limiter: NewBufferLimiter(0, 0), WaitPrimary: time.Hour}
 	_, err := r.Endpoint(t.Context(), snapshot().Keyspaces["shop"].Shards[1], true)
-	is(t, "a full queue", "", err, "", errcode.BufferFull)
+	expectResult(t, "full buffer", "", err, "", errcode.BufferFull)
 }
 
 func TestServerErrors(t *testing.T) {
 	for _, c := range []struct {
-		errno                    uint16
-		message                  string
-		going, changes, readOnly bool
+		errno                          uint16
+		message                        string
+		disconnect, reparent, readOnly bool
 	}{
 		{1290, "running with the --read-only option", false, true, true},
 		{1290, "running with the --secure-file-priv option", false, true, false},
@@ -195,19 +195,19 @@ func TestServerErrors(t *testing.T) {
 		{1062, "Duplicate entry", false, false, false},
 	} {
 		my := &wire.MySQLError{Errno: c.errno, Message: c.message}
-		if GoingDown(my) != c.going || ChangesPrimary(my) != c.changes || RefusedWrite(my) != c.readOnly {
-			t.Errorf("%d %s: %v %v %v", c.errno, c.message, GoingDown(my), ChangesPrimary(my), RefusedWrite(my))
+		if IsDisconnect(my) != c.disconnect || IsReparentError(my) != c.reparent || IsReadOnly(my) != c.readOnly {
+			t.Errorf("%d %s: %v %v %v", c.errno, c.message, IsDisconnect(my), IsReparentError(my), IsReadOnly(my))
 		}
-		if Undecided(my) != c.going {
-			t.Errorf("%d to a COMMIT: undecided is %v", c.errno, Undecided(my))
+		if IsCommitInDoubt(my) != c.disconnect {
+			t.Errorf("IsCommitInDoubt(%d) = %v", c.errno, IsCommitInDoubt(my))
 		}
 	}
 	for err, want := range map[error]bool{
 		io.ErrUnexpectedEOF: true, &wire.MySQLError{Errno: 1317}: true, &wire.MySQLError{Errno: 1180}: false, &wire.MySQLError{Errno: 1026}: true,
 		fmt.Errorf("commit: %w", &wire.MySQLError{Errno: 1053}): true,
 	} {
-		if Undecided(err) != want {
-			t.Errorf("%v to a COMMIT: undecided is %v", err, Undecided(err))
+		if IsCommitInDoubt(err) != want {
+			t.Errorf("IsCommitInDoubt(%v) = %v", err, IsCommitInDoubt(err))
 		}
 	}
 }

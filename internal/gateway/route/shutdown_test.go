@@ -11,15 +11,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// told is what a client was told of its last row when its server was shut down.
-type told struct {
+// lastWrite is the write that failed when the server was shut down.
+type lastWrite struct {
 	id     int
-	commit bool // the answer was to a COMMIT
+	commit bool // the error was the response to COMMIT
 	err    error
 }
 
-// TestShutdownAnswers shuts servers down under writes: whatever they answer to a write whose row is there afterwards leaves that open.
-func TestShutdownAnswers(t *testing.T) {
+// TestShutdownErrorsAreInDoubt shuts a server down under write load. If a write failed but its row exists after the restart, its error must be classified as in doubt.
+func TestShutdownErrorsAreInDoubt(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -38,42 +38,41 @@ func TestShutdownAnswers(t *testing.T) {
 			}
 		}
 		const writers, warm = 16, 20
-		answers := make(chan told, writers)
+		results := make(chan lastWrite, writers)
 		var ready sync.WaitGroup
 		for w := range writers {
 			c := dial("d")
 			ready.Add(1)
-			go func() { answers <- write(ctx, c, w, warm, w%2 == 0, ready.Done) }()
+			go func() { results <- writeUntilError(ctx, c, w, warm, w%2 == 0, ready.Done) }()
 		}
 		ready.Wait()
 		if _, err := s.Stop(ctx); err != nil {
 			t.Fatal(err)
 		}
-		var all []told
+		var all []lastWrite
 		for range writers {
-			all = append(all, <-answers)
+			all = append(all, <-results)
 		}
-		if err := s.StartAgain(ctx); err != nil {
+		if err := s.Restart(ctx); err != nil {
 			t.Fatal(err)
 		}
-		again := dial("d")
+		restarted := dial("d")
 		for _, a := range all {
-			_, rows, err := again.QueryAll(ctx, fmt.Sprintf("SELECT COUNT(*) FROM t WHERE id = %d", a.id))
+			_, rows, err := restarted.QueryAll(ctx, fmt.Sprintf("SELECT COUNT(*) FROM t WHERE id = %d", a.id))
 			if err != nil {
 				t.Fatal(err)
 			}
-			there := rows[0][0].String() == "1"
-			t.Logf("commit %v, there %v: %v", a.commit, there, a.err)
-			if there && !Undecided(a.err) {
-				t.Errorf("row %d is there, and its writer was told %v", a.id, a.err)
+			exists := rows[0][0].String() == "1"
+			t.Logf("commit %v, row exists %v: %v", a.commit, exists, a.err)
+			if exists && !IsCommitInDoubt(a.err) {
+				t.Errorf("row %d exists, but its write failed with the definite error %v", a.id, a.err)
 			}
 		}
 	})
 }
 
-// write writes rows one after the other, each in a transaction or by itself, until the first error. After warm of them, or on an error before
-// that, it calls ready.
-func write(ctx context.Context, c *client.Conn, writer, warm int, inTxn bool, ready func()) told {
+// writeUntilError inserts rows one at a time, in a transaction or with autocommit, until an error occurs. It calls ready after warm rows, or on an earlier error.
+func writeUntilError(ctx context.Context, c *client.Conn, writer, warm int, inTxn bool, ready func()) lastWrite {
 	for n := 0; ; n++ {
 		if n == warm {
 			ready()
@@ -89,7 +88,7 @@ func write(ctx context.Context, c *client.Conn, writer, warm int, inTxn bool, re
 				if n < warm {
 					ready()
 				}
-				return told{id, inTxn && i == 2, err}
+				return lastWrite{id, inTxn && i == 2, err}
 			}
 		}
 	}

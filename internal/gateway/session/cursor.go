@@ -11,32 +11,32 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// wantsCursor says whether an execution on one server is to open a cursor there.
+// wantsCursor reports whether a single-shard execution should open a server-side cursor.
 func (s *Session) wantsCursor(p *plan.Plan, ex *wire.Execute) bool {
 	return ex.Flags&wire.CursorReadOnly != 0 && p.Class == plan.Read && !s.cursors.Full()
 }
 
-// opened keeps the cursor if the execution that was just answered has opened one, and says so.
-func (s *Session) opened() bool {
-	return s.cursors.Answered(!s.scan.IsErr && s.scan.Status&wire.StatusCursorExists != 0)
+// registerCursor registers the cursor that the last execution opened, and reports whether there was one.
+func (s *Session) registerCursor() bool {
+	return s.cursors.FinishOpen(!s.scan.IsErr && s.scan.Status&wire.StatusCursorExists != 0)
 }
 
-// comFetch answers COM_STMT_FETCH with rows of the server's cursor.
+// comFetch handles COM_STMT_FETCH by fetching from the server-side cursor.
 func (s *Session) comFetch(payload []byte) error {
 	_, rows, err := wire.ParseFetch(payload)
 	if err != nil {
 		return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
 	}
-	st, err := s.prepared.Of(payload)
+	st, err := s.prepared.Lookup(payload)
 	if err != nil {
 		return s.fail(err)
 	}
-	cu := s.cursors.Of(st)
+	cu := s.cursors.Find(st)
 	if cu == nil {
 		return s.fail(errcode.New(errcode.NoOpenCursor, st.ID))
 	}
 	if err := s.fetch(cu, rows); err != nil {
-		lost, ok := errors.AsType[*backend.Lost](err)
+		lost, ok := errors.AsType[*backend.ConnLostError](err)
 		if !ok {
 			return err
 		}
@@ -54,31 +54,30 @@ func (s *Session) fetch(cu *prepared.Cursor, rows uint32) error {
 	if err := s.sendPacket(cu.Conn); err != nil {
 		return err
 	}
-	return s.forwardAside(cu.Conn, wire.ResponseFetch)
+	return s.forwardDetached(cu.Conn, wire.ResponseFetch)
 }
 
-// forwardAside forwards the answer to a command from a connection that need not be the transaction's.
-func (s *Session) forwardAside(c *pool.Conn, kind wire.ResponseKind) error {
-	s.aside = true
-	defer func() { s.aside = false }()
+// forwardDetached forwards a response from a connection that may not belong to the session's transaction.
+func (s *Session) forwardDetached(c *pool.Conn, kind wire.ResponseKind) error {
+	s.detached = true
+	defer func() { s.detached = false }()
 	return s.forward(c, kind, false)
 }
 
-// ownStatus makes the last packet of an answer tell of the session's transaction. packet is the packet with its header;
-// where EOF has its status, the OK of no rows and no id has it too.
-func (s *Session) ownStatus(packet []byte) {
-	const at, own = 4 + 3, byte(wire.StatusInTrans | wire.StatusAutocommit)
+// patchStatus sets the transaction flags in a response's last packet to those of the session. packet includes its header. The status has the same offset in an EOF packet as in an OK packet with zero affected rows and insert ID.
+func (s *Session) patchStatus(packet []byte) {
+	const at, mask = 4 + 3, byte(wire.StatusInTrans | wire.StatusAutocommit)
 	if s.scan.IsErr || len(packet) <= at {
 		return
 	}
-	packet[at] = packet[at]&^own | byte(s.status(false))&own
+	packet[at] = packet[at]&^mask | byte(s.status(false))&mask
 }
 
-// cursorLost answers a fetch whose server went away.
-func (s *Session) cursorLost(cu *prepared.Cursor, lost *backend.Lost) error {
+// cursorLost responds to a fetch whose server connection was lost.
+func (s *Session) cursorLost(cu *prepared.Cursor, lost *backend.ConnLostError) error {
 	addr := cu.Conn.Pool().Addr()
-	if part := s.cursors.Lost(cu); part != nil {
-		return s.partLost(part, nil, lost)
+	if shardSession := s.cursors.HandleConnLost(cu); shardSession != nil {
+		return s.handleTxnConnLost(shardSession, nil, lost)
 	}
 	return s.fail(errcode.Wrap(errcode.ServerLost, lost.Err, addr))
 }

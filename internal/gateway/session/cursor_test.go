@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// TestCursorOutlivesLateKill: a KILL QUERY that comes when the server has opened a cursor already leaves the client its cursor.
+// TestCursorOutlivesLateKill checks that a cursor remains usable if KILL QUERY arrives after the server has opened it.
 func TestCursorOutlivesLateKill(t *testing.T) {
 	executing, killed := make(chan struct{}), make(chan struct{})
 	var once sync.Once
@@ -49,7 +49,7 @@ func TestCursorOutlivesLateKill(t *testing.T) {
 			}
 		})
 	})
-	c, other := dialed(t, addr, "plain"), dialed(t, addr, "plain")
+	c, other := mustDial(t, addr, "plain"), mustDial(t, addr, "plain")
 	st, err := c.Prepare(t.Context(), "SELECT a FROM t")
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +57,7 @@ func TestCursorOutlivesLateKill(t *testing.T) {
 	var killing sync.WaitGroup
 	killing.Go(func() {
 		<-executing
-		_, _ = other.Exec(t.Context(), fmt.Sprintf("KILL QUERY %d", c.ConnectionID())) // if it fails nothing is answered
+		_, _ = other.Exec(t.Context(), fmt.Sprintf("KILL QUERY %d", c.ConnectionID())) // if this fails, OpenCursor never gets a response
 	})
 	rows, err := st.OpenCursor(t.Context())
 	killing.Wait()

@@ -10,22 +10,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// comFieldList forwards COM_FIELD_LIST, which clients send to complete names: a server tells the columns of a table and
-// their default values.
+// comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a table's columns and their defaults.
 func (s *Session) comFieldList(payload []byte) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
 	}
-	var broken error // between the gateway and the client
-	err := s.back.OnFresh(func(_ context.Context, c *pool.Conn) error {
+	var clientErr error // error on the client connection
+	err := s.back.WithPooledConn(func(_ context.Context, c *pool.Conn) error {
 		s.out = append(s.out[:0], payload...)
 		err := s.sendPacket(c)
 		if err == nil {
-			err = s.forwardAside(c, wire.ResponseFieldList)
+			err = s.forwardDetached(c, wire.ResponseFieldList)
 		}
-		lost, ok := errors.AsType[*backend.Lost](err)
+		lost, ok := errors.AsType[*backend.ConnLostError](err)
 		if !ok {
-			broken = err
+			clientErr = err
 			return nil
 		}
 		c.Discard()
@@ -34,5 +33,5 @@ func (s *Session) comFieldList(payload []byte) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	return broken
+	return clientErr
 }

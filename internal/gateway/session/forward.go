@@ -17,16 +17,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// fencedError says that a server refused a write because it is read-only. Nothing has happened there.
+// fencedError means that a server rejected a write because it is read-only. The write had no effect.
 type fencedError struct{ my *wire.MySQLError }
 
 func (e *fencedError) Error() string { return e.my.Error() }
 func (e *fencedError) Unwrap() error { return e.my }
 
-// runFast sends the statement to one shard and forwards the answer. raw are the client's own wire bytes, or nil; then
-// body (the COM_QUERY payload without its command byte) is framed anew.
+// runFast sends the statement to one shard and forwards the response. raw is the client's original packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command byte.
 func (s *Session) runFast(sh *target.Shard, p *plan.Plan, body, raw []byte) error {
-	s.inSteps = backend.LeavesTraces(p)
+	s.mayCommitPartly = backend.MayOpenTxn(p)
 	if s.back.Tx.Active() {
 		return s.runInTxn(sh, p, body, raw)
 	}
@@ -34,9 +33,9 @@ func (s *Session) runFast(sh *target.Shard, p *plan.Plan, body, raw []byte) erro
 	if err != nil {
 		return s.fail(err)
 	}
-	s.on = sh
-	return s.alone(sh, ep, p.Writes(), func(c *pool.Conn) error {
-		c.Dirty = c.Dirty || backend.Soils(p)
+	s.fastShard = sh
+	return s.runAutocommit(sh, ep, p.Writes(), func(c *pool.Conn) error {
+		c.Dirty = c.Dirty || backend.DirtiesConn(p)
 		if err := s.send(c, body, raw); err != nil {
 			return err
 		}
@@ -44,22 +43,21 @@ func (s *Session) runFast(sh *target.Shard, p *plan.Plan, body, raw []byte) erro
 	})
 }
 
-// alone runs a statement outside a transaction on a connection to a primary or replica. A statement that certainly had no
-// effect is sent again: at once if a connection was lost, and later if the shard changes its primary, as it does if a lost write had none.
-func (s *Session) alone(sh *target.Shard, ep *target.Endpoint, write bool, f func(*pool.Conn) error) error {
-	var held route.Holding
+// runAutocommit runs a statement outside a transaction on a primary or replica. It retries a statement that definitely had no effect: immediately after a lost connection, or after buffering during a reparent. A write whose connection was lost is known to have had no effect only after a planned reparent.
+func (s *Session) runAutocommit(sh *target.Shard, ep *target.Endpoint, write bool, f func(*pool.Conn) error) error {
+	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(ep)
 		if err == nil {
-			c.KillHard.Store(write && s.sh.MariaDB)
+			c.KillHard.Store(write && s.shared.MariaDB)
 			if err = f(c); err == nil {
 				return nil
 			}
-			ep, err = s.again(&held, sh, ep, c, write, attempt, err)
-		} else if next, ok := s.back.HoldUnreachable(s.back.Waiting(), &held, sh, ep, err); ok {
+			ep, err = s.retryTarget(&buffering, sh, ep, c, write, attempt, err)
+		} else if next, ok := s.back.BufferIfUnreachable(s.back.WaitContext(), &buffering, sh, ep, err); ok {
 			ep, err = next, nil
 		} else {
-			return s.fail(held.Or(s.back.Unserved(ep, err)))
+			return s.fail(buffering.ErrOr(s.back.ConnectError(ep, err)))
 		}
 		if ep == nil {
 			return err
@@ -67,40 +65,38 @@ func (s *Session) alone(sh *target.Shard, ep *target.Endpoint, write bool, f fun
 	}
 }
 
-// again decides what becomes of a statement after err: it returns the server to try next, or nil when the client has its
-// answer or the session must end by the returned error.
-func (s *Session) again(h *route.Holding, sh *target.Shard, ep *target.Endpoint, c *pool.Conn, write bool, attempt int, err error) (*target.Endpoint, error) {
-	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was dealt with
-		next, ok := s.back.Route.Hold(s.back.Waiting(), h, sh, ep)
+// retryTarget decides how to proceed after a statement failed with err, and returns the server to retry on. It returns nil if the client has received a response, or if the session must end with the returned error.
+func (s *Session) retryTarget(h *route.BufferState, sh *target.Shard, ep *target.Endpoint, c *pool.Conn, write bool, attempt int, err error) (*target.Endpoint, error) {
+	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was already discarded
+		next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 		if !ok {
-			return nil, s.fail(h.Or(fenced.my))
+			return nil, s.fail(h.ErrOr(fenced.my))
 		}
 		return next, nil
 	}
-	lost, ok := errors.AsType[*backend.Lost](err)
+	lost, ok := errors.AsType[*backend.ConnLostError](err)
 	if !ok {
 		return nil, err
 	}
 	c.Discard()
-	write = write && lost.Sent && (lost.Once || !s.back.ChangedNothing(sh, c, lost.Err))
+	write = write && lost.Sent && (lost.NoRetry || !s.back.WriteNotApplied(sh, c, lost.Err))
 	if write || s.back.Interrupted() != nil {
-		return nil, s.lostStatement(ep.Addr, lost, write)
+		return nil, s.reportConnLost(ep.Addr, lost, write)
 	}
 	if attempt == 0 {
 		return ep, nil
 	}
-	next, ok := s.back.Route.Hold(s.back.Waiting(), h, sh, ep)
+	next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 	if !ok {
-		return nil, s.fail(h.Or(errcode.Wrap(errcode.ServerLost, lost.Err, ep.Addr)))
+		return nil, s.fail(h.ErrOr(errcode.Wrap(errcode.ServerLost, lost.Err, ep.Addr)))
 	}
 	return next, nil
 }
 
-// lostStatement answers a statement whose server went away. Of a write nobody can say whether it happened, so the
-// client is told just that, in the form that drivers take for a connection lost during a query.
-func (s *Session) lostStatement(addr string, lost *backend.Lost, write bool) error {
-	if why := s.back.Interrupted(); why != nil && !write {
-		return s.fail(why)
+// reportConnLost responds to a statement whose server connection was lost. The outcome of a write is unknown, so the client gets an error that drivers treat as a connection lost during a query.
+func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write bool) error {
+	if reason := s.back.Interrupted(); reason != nil && !write {
+		return s.fail(reason)
 	}
 	if !write {
 		return s.fail(errcode.Wrap(errcode.ServerLost, lost.Err, addr))
@@ -111,7 +107,7 @@ func (s *Session) lostStatement(addr string, lost *backend.Lost, write bool) err
 	return fmt.Errorf("outcome of a write is unknown: %w", lost)
 }
 
-// send writes a COM_QUERY to the server: the client's own bytes when there are such, else a new frame.
+// send writes a COM_QUERY to the server. It uses the client's original packet if raw is set, and builds a new one otherwise.
 func (s *Session) send(c *pool.Conn, body, raw []byte) error {
 	w := c.Wire()
 	var err error
@@ -126,21 +122,19 @@ func (s *Session) send(c *pool.Conn, body, raw []byte) error {
 		err = w.WriteCommand(wire.ComQuery, body)
 	}
 	if err != nil {
-		return &backend.Lost{Err: err}
+		return &backend.ConnLostError{Err: err}
 	}
 	return nil
 }
 
-// forward copies one whole response from the server to the client, undecoded. With release, the connection goes back
-// to its pool as soon as its last byte was read, unless a transaction has to keep it. A *backend.Lost means that the
-// server's connection broke before anything reached the client; any other error ends the session.
+// forward copies one complete response from the server to the client without decoding it. If release is set, the connection returns to its pool as soon as the last byte is read, unless a transaction needs it. A *backend.ConnLostError means that the server connection broke before the client received anything. Any other error ends the session.
 func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) error {
 	w := c.Wire()
 	s.back.Watch(c)
 	s.scan.Reset(kind, c.Caps())
 	sent := false
 	for {
-		// Reading the answers to pipelined statements may have read on into this one.
+		// Reading the responses to pipelined statements may have buffered part of this one.
 		chunk := w.Buffered()
 		var err error
 		if len(chunk) == 0 {
@@ -149,7 +143,7 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		if err != nil {
 			s.back.Unwatch(c)
 			if !sent {
-				return &backend.Lost{Sent: true, Once: s.relayed, Err: err}
+				return &backend.ConnLostError{Sent: true, NoRetry: s.relayed, Err: err}
 			}
 			c.Discard()
 			return fmt.Errorf("server connection broke in the middle of a result: %w", err)
@@ -158,24 +152,24 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		if err != nil || done && n != len(chunk) {
 			s.back.Unwatch(c)
 			c.Discard()
-			return fmt.Errorf("server %s sent what is no MySQL response: %w", c.Pool().Addr(), cmp.Or(err, wire.ErrMalformed))
+			return fmt.Errorf("server %s sent an invalid MySQL response: %w", c.Pool().Addr(), cmp.Or(err, wire.ErrMalformed))
 		}
 		if done {
-			if my := s.errorIn(chunk); sent && my != nil && route.GoingDown(my) { // the server's good-bye
+			if my := s.trailingError(chunk); sent && my != nil && route.IsDisconnect(my) { // the server is closing the connection
 				s.back.Unwatch(c)
 				c.Discard()
-				return errors.New("the server went away in the middle of an answer")
+				return errors.New("the server closed the connection in the middle of a response")
 			}
 			if !sent && s.scan.IsErr && (release || s.back.Tx.Active()) {
-				if err := s.refused(c, n, !release); err != nil {
+				if err := s.interceptReparentError(c, n, !release); err != nil {
 					return err
 				}
 			}
-			return s.last(c, n, release)
+			return s.finishResponse(c, n, release)
 		}
 		sent = true
-		if err := s.to.Conn.WriteRaw(chunk); err != nil {
-			// The rest of the result is of no use to anybody: the server notices when its connection closes.
+		if err := s.resp.Conn.WriteRaw(chunk); err != nil {
+			// The client cannot receive the rest of the result. Closing the connection makes the server stop sending it.
 			s.back.Unwatch(c)
 			c.Discard()
 			return err
@@ -184,36 +178,35 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 	}
 }
 
-// refused keeps an answer from the client that tells of a change of primary and not of the statement. The connection is
-// closed, or is the caller's to discard after a *backend.Lost: in a transaction it always is, since that cannot go on.
-func (s *Session) refused(c *pool.Conn, n int, inTxn bool) error {
+// interceptReparentError withholds an error response that was caused by a reparent rather than by the statement. If it returns a *fencedError, it has discarded the connection. If it returns a *backend.ConnLostError, the caller must discard it. In a transaction only the latter is used, because the transaction cannot continue.
+func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error {
 	w := c.Wire()
-	my := s.errorIn(w.Buffered()[:n])
-	if my == nil || !route.ChangesPrimary(my) {
-		return nil // the client gets it as it is
+	my := s.trailingError(w.Buffered()[:n])
+	if my == nil || !route.IsReparentError(my) {
+		return nil // forward the error unchanged
 	}
-	down, closed := route.GoingDown(my), route.RefusedWrite(my)
-	if down || closed && inTxn && s.back.Route.Scope.Primary() {
+	disconnected, readOnly := route.IsDisconnect(my), route.IsReadOnly(my)
+	if disconnected || readOnly && inTxn && s.back.Route.Scope.Primary() {
 		s.back.Unwatch(c)
 		w.Discard(n)
 		w.Release()
-		return &backend.Lost{Sent: down, Once: s.relayed, Err: my}
+		return &backend.ConnLostError{Sent: disconnected, NoRetry: s.relayed, Err: my}
 	}
-	if !closed || inTxn || s.relayed || s.inSteps { // what was relayed can't be sent again, and of a procedure a part may be committed
+	if !readOnly || inTxn || s.relayed || s.mayCommitPartly { // a file cannot be resent; a procedure may have partly committed
 		return nil
 	}
 	s.back.Unwatch(c)
 	w.Discard(n)
 	w.Release()
-	// The server cuts its clients off next, and who takes an idle connection that is closing can't tell that its statement never ran.
+	// The fenced server is about to kill its connections. Drop the idle ones, because a write sent on a closing connection would have an unknown outcome.
 	server := c.Pool()
 	c.Discard()
 	server.DropIdle()
 	return &fencedError{my: my}
 }
 
-// errorIn is the error that ends the answer whose last bytes are given; nil if there is none, or the client has its beginning already.
-func (s *Session) errorIn(end []byte) *wire.MySQLError {
+// trailingError parses the ERR packet at the end of a response, given the response's last bytes. It returns nil if there is none or if the start of the packet was already forwarded.
+func (s *Session) trailingError(end []byte) *wire.MySQLError {
 	const header = 4
 	at := len(end) - s.scan.LastPacket
 	if !s.scan.IsErr || at < 0 {
@@ -226,66 +219,66 @@ func (s *Session) errorIn(end []byte) *wire.MySQLError {
 	return my
 }
 
-// last takes note of a response whose end was read, gives the connection back, and sends the last bytes to the client.
-func (s *Session) last(c *pool.Conn, n int, release bool) error {
-	struck := s.back.Unwatch(c)
+// finishResponse records the outcome of a fully read response, releases the connection, and sends the last bytes to the client.
+func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
+	killed := s.back.Unwatch(c)
 	w := c.Wire()
 	if s.scan.IsErr {
-		s.keepError(w.Buffered()[:n])
+		s.recordError(w.Buffered()[:n])
 	}
-	if s.aside && s.scan.LastPacket <= n {
-		s.ownStatus(w.Buffered()[n-s.scan.LastPacket : n])
+	if s.detached && s.scan.LastPacket <= n {
+		s.patchStatus(w.Buffered()[n-s.scan.LastPacket : n])
 	}
 	lease := w.Lease(n)
 	defer lease.Free()
-	answer := lease.Bytes()
-	if struck && s.scan.IsErr {
-		answer = s.giveReason(answer)
+	response := lease.Bytes()
+	if killed && s.scan.IsErr {
+		response = s.patchKillError(response)
 	}
 	if s.scan.LocalInfile {
 		return s.relayInfile(c, lease.Bytes())
 	}
 	if s.scan.IsErr || s.scan.Warnings > 0 || s.scan.InsertID > 0 {
-		s.afterOdd(c)
+		s.recordFullResult(c)
 	} else {
-		s.afterPlain()
+		s.recordCounts()
 	}
 	w.Release()
-	if !s.opened() && release {
-		s.giveBack(c)
+	if !s.registerCursor() && release {
+		s.releaseConn(c)
 	}
-	return s.to.Conn.WriteRaw(answer)
+	return s.resp.Conn.WriteRaw(response)
 }
 
-// giveReason returns the last bytes of an answer that ends in an error with the reason for it.
-func (s *Session) giveReason(answer []byte) []byte {
-	my := s.errorIn(answer)
+// patchKillError replaces a trailing "query interrupted" error in response with the gateway's reason for the kill.
+func (s *Session) patchKillError(response []byte) []byte {
+	my := s.trailingError(response)
 	if my == nil {
-		return answer
+		return response
 	}
-	why := s.reason(my)
-	if why == my {
-		return answer
+	reason := s.withKillReason(my)
+	if reason == my {
+		return response
 	}
-	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: why.Errno, Text: why.Message})
-	packet := wire.AppendErr(nil, why)
+	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: reason.Errno, Text: reason.Message})
+	packet := wire.AppendErr(nil, reason)
 	n := len(packet)
-	at := len(answer) - s.scan.LastPacket
-	return slices.Concat(answer[:at], []byte{byte(n), byte(n >> 8), byte(n >> 16), answer[at+3]}, packet)
+	at := len(response) - s.scan.LastPacket
+	return slices.Concat(response[:at], []byte{byte(n), byte(n >> 8), byte(n >> 16), response[at+3]}, packet)
 }
 
-// keepError keeps the error that ends a response for SHOW WARNINGS.
-func (s *Session) keepError(end []byte) {
+// recordError stores a response's error for SHOW WARNINGS.
+func (s *Session) recordError(end []byte) {
 	w := backend.Warning{Level: "Error", Code: s.scan.Errno}
-	if my := s.errorIn(end); my != nil {
+	if my := s.trailingError(end); my != nil {
 		w.Text = my.Message
 	}
 	s.warnings = append(s.warnings[:0], w)
 }
 
-// afterPlain takes note of a result without error, warnings and generated ids.
-func (s *Session) afterPlain() {
-	if s.aside {
+// recordCounts updates ROW_COUNT() and FOUND_ROWS(). That is sufficient for a result without an error, warnings or insert ID.
+func (s *Session) recordCounts() {
+	if s.detached {
 		return // no statement was executed
 	}
 	if len(s.warnings) > 0 && !s.scan.IsErr {
@@ -299,47 +292,44 @@ func (s *Session) afterPlain() {
 	}
 }
 
-// afterOdd takes note of everything else, and fetches the warnings while the connection that has them is here.
-func (s *Session) afterOdd(c *pool.Conn) {
-	s.afterPlain()
+// recordFullResult handles a result with an error, warnings or an insert ID. It fetches the warnings while the session still holds the connection.
+func (s *Session) recordFullResult(c *pool.Conn) {
+	s.recordCounts()
 	if s.scan.IsErr {
 		s.rowCount = -1
 		return
 	}
-	if s.scan.Warnings > 0 { // before any other question, which would clear them
+	if s.scan.Warnings > 0 { // first, because any other query would clear them
 		s.warnings = s.back.Warnings(c, s.warnings[:0])
 	}
-	if !s.scan.HadResultSet && s.scan.InsertID > 0 && s.generated(c, s.scan.InsertID) {
+	if !s.scan.HadResultSet && s.scan.InsertID > 0 && s.isGeneratedID(c, s.scan.InsertID) {
 		s.lastInsertID = s.scan.InsertID
 	}
 }
 
-// generated says whether the server made the id that its OK packet carries. An id that the statement itself gave for the
-// column is there too, but LAST_INSERT_ID() does not follow it: when the number occurs in the statement, the server is
-// asked.
-func (s *Session) generated(c *pool.Conn, id uint64) bool {
-	if !rewrite.Gives(s.body, s.slots, s.ex.Params, id) {
+// isGeneratedID reports whether the server generated the insert ID in its OK packet. The packet also reports an explicitly inserted value, which does not change LAST_INSERT_ID(). If the number appears in the statement, the server is therefore queried.
+func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
+	if !rewrite.ContainsNumber(s.body, s.slots, s.ex.Params, id) {
 		return true
 	}
 	_, rows, err := backend.QueryAll(s.ctx, c, "SELECT LAST_INSERT_ID()", 1)
 	return err == nil && len(rows) == 1 && parseUint(rows[0][0]) == id
 }
 
-// giveBack returns a connection after an autocommit statement, or makes it part of the session's transaction if the
-// server says that one is open there now: a procedure may have begun it.
-func (s *Session) giveBack(c *pool.Conn) {
+// releaseConn releases a connection after an autocommit statement. If the server reports an open transaction, which a stored procedure may have begun, the session adopts the connection instead.
+func (s *Session) releaseConn(c *pool.Conn) {
 	if s.scan.Status&wire.StatusInTrans != 0 && !s.scan.IsErr {
-		s.back.Adopt(s.on, c)
+		s.back.Adopt(s.fastShard, c)
 		return
 	}
-	if s.scan.IsErr && s.inSteps { // a procedure may have left its transaction open
+	if s.scan.IsErr && s.mayCommitPartly { // a procedure may have left its transaction open
 		c.Discard()
 		return
 	}
 	c.Release()
 }
 
-// parseUint reads a number; what is none is 0.
+// parseUint parses a decimal number and returns 0 if b is not numeric.
 func parseUint(b []byte) uint64 {
 	n, _ := strconv.ParseUint(string(b), 10, 64)
 	return n

@@ -33,10 +33,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )
 
-// waitLimit bounds what a test waits for.
-const waitLimit = 20 * time.Second
+// testTimeout bounds the waits in these tests.
+const testTimeout = 20 * time.Second
 
-// noPasswords lets everybody in.
+// noPasswords accepts every login.
 type noPasswords struct{}
 
 func (noPasswords) Account(string) (wire.Account, bool) { return wire.Account{}, true }
@@ -71,8 +71,7 @@ func listen(t testing.TB, serve func(net.Conn)) string {
 	return l.Addr().String()
 }
 
-// fakeServer answers every SELECT and every EXECUTE with one row of one column, and everything else with OK; asked whether it is
-// read-only it says no. It allocates nothing per command, so that what is allocated is the gateway's.
+// fakeServer returns one row with one column for every SELECT and EXECUTE, 0 for read_only, and OK for everything else. It does not allocate per command, so all measured allocations come from the gateway.
 func fakeServer(t testing.TB) string {
 	var ids atomic.Uint32
 	return listen(t, func(nc net.Conn) {
@@ -87,7 +86,7 @@ func fakeServer(t testing.TB) string {
 			prepared = append(prepared, frame(byte(2+i), p)...)
 		}
 		text, binary := oneRow(login.Caps, []byte("\x0212")), oneRow(login.Caps, []byte{0, 0, 12, 0, 0, 0})
-		no, whether := oneRow(login.Caps, []byte("\x010")), []byte("@@GLOBAL.read_only")
+		readOnlyOff, readOnlyQuery := oneRow(login.Caps, []byte("\x010")), []byte("@@GLOBAL.read_only")
 		for {
 			payload, _, err := c.ReadCommand()
 			if err != nil || payload[0] == wire.ComQuit {
@@ -95,8 +94,8 @@ func fakeServer(t testing.TB) string {
 			}
 			reply := ok
 			switch {
-			case payload[0] == wire.ComQuery && bytes.Contains(payload, whether):
-				reply = no
+			case payload[0] == wire.ComQuery && bytes.Contains(payload, readOnlyQuery):
+				reply = readOnlyOff
 			case payload[0] == wire.ComQuery && payload[1] == 'S' && payload[2] == 'E' && payload[3] == 'L':
 				reply = text
 			case payload[0] == wire.ComStmtPrepare:
@@ -123,7 +122,7 @@ func frame(seq byte, payload []byte) []byte {
 	return append([]byte{byte(n), byte(n >> 8), byte(n >> 16), seq}, payload...)
 }
 
-// listPackets are n column definitions, each closed by an EOF where the client wants one.
+// listPackets returns n column definitions, each followed by EOF if the client expects it.
 func listPackets(caps wire.Capability, n int) [][]byte {
 	var out [][]byte
 	for range n {
@@ -135,7 +134,7 @@ func listPackets(caps wire.Capability, n int) [][]byte {
 	return out
 }
 
-// oneRow is a whole result of one row.
+// oneRow returns a complete result set with one row.
 func oneRow(caps wire.Capability, row []byte) []byte {
 	packets := append([][]byte{{1}}, listPackets(caps, 1)...)
 	packets = append(packets, row)
@@ -151,7 +150,7 @@ func oneRow(caps wire.Capability, row []byte) []byte {
 	return out
 }
 
-// fakeTopology has the keyspaces plain (one shard) and sharded (two), each shard on a server of its own.
+// fakeTopology creates the keyspaces plain (one shard) and sharded (two shards), with one server per shard.
 func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) string) *topo.Topo {
 	t.Helper()
 	top := topo.New(mem.New())
@@ -197,14 +196,14 @@ func fakeGateway(t testing.TB) string {
 	return gatewayOver(t, fakeServer)
 }
 
-// gatewayOver is fakeGateway with other servers.
+// gatewayOver is like fakeGateway with custom servers.
 func gatewayOver(t testing.TB, server func(testing.TB) string) string {
 	t.Helper()
 	addr, _ := gatewayAndTopology(t, server)
 	return addr
 }
 
-// gatewayAndTopology is gatewayOver whose topology the test may change.
+// gatewayAndTopology is like gatewayOver but also returns the topology.
 func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *topo.Topo) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -212,12 +211,12 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	top := fakeTopology(t, ctx, server)
 	targets := target.NewWatcher(top, target.Config{Log: log, NewPool: func(addr, _, db string) *pool.Pool {
-		return pool.New(pool.Config{Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: waitLimit, IdleTimeout: time.Minute})
+		return pool.New(pool.Config{Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: testTimeout, IdleTimeout: time.Minute})
 	}})
 	done := make(chan struct{})
 	go func() { defer close(done); targets.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done; targets.Close() })
-	limit := time.After(waitLimit)
+	limit := time.After(testTimeout)
 	for !serving(targets.Current()) {
 		changed := targets.Changed()
 		if serving(targets.Current()) {
@@ -226,18 +225,18 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 		select {
 		case <-changed:
 		case <-limit:
-			t.Fatal("the topology is not seen")
+			t.Fatal("timed out waiting for the topology")
 		}
 	}
 	reg, plans := clients.New(), plancache.New()
 	sh := &Shared{
-		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{Settings: settings.NewTable(), MaxUser: 10}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg, Server: fakeConfig("9.7.4-pelorus"),
+		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{Settings: settings.NewSettingsTable(), MaxUser: 10}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg, Server: fakeConfig("9.7.4-pelorus"),
 		Backend: &backend.Config{
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}), Merge: exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
-			MaxRedoBytes: 1 << 20, WaitPrimary: waitLimit, Log: log,
+			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 		},
-		Errors: prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
-		May:    func(string, string) bool { return true }, Rights: func(string) (bool, bool) { return false, false },
+		Errors:    prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
+		CanAccess: func(string, string) bool { return true }, Restrictions: func(string) (bool, bool) { return false, false },
 		Limits:  Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute},
 		Version: "9.7.4-pelorus", Log: log,
 	}
@@ -259,7 +258,7 @@ func serving(snap *target.Snapshot) bool {
 	return true
 }
 
-// fakeClient sends commands as raw bytes and reads their answers with a scanner, without an allocation.
+// fakeClient sends raw commands and scans their responses without allocating.
 type fakeClient struct {
 	c    *client.Conn
 	scan wire.Scanner
@@ -301,8 +300,8 @@ func (f *fakeClient) do(t testing.TB, command []byte) {
 	}
 }
 
-// steady are commands that an application repeats, and how many rows each answers with.
-func steady(t testing.TB, addr string) []struct {
+// steadyWorkloads returns commands that an application typically repeats, with their expected row counts.
+func steadyWorkloads(t testing.TB, addr string) []struct {
 	name     string
 	client   *fakeClient
 	commands [][]byte
@@ -310,8 +309,8 @@ func steady(t testing.TB, addr string) []struct {
 } {
 	query := func(q string) []byte { return frame(0, append([]byte{wire.ComQuery}, q...)) }
 	plain, sharded, old := dialFake(t, addr, "plain", true), dialFake(t, addr, "sharded", true), dialFake(t, addr, "sharded", false)
-	within := dialFake(t, addr, "sharded", true)
-	within.do(t, query("BEGIN"))
+	inTxn := dialFake(t, addr, "sharded", true)
+	inTxn.do(t, query("BEGIN"))
 	var points [][]byte
 	for id := range 16 {
 		points = append(points, query(fmt.Sprintf("SELECT c FROM t WHERE id=%d", 1000+id)))
@@ -333,19 +332,18 @@ func steady(t testing.TB, addr string) []struct {
 		{"unsharded text", plain, points, 1},
 		{"sharded text", sharded, points, 1},
 		{"sharded text with EOF", old, points, 1},
-		{"sharded text in a transaction", within, points, 1},
+		{"sharded text in a transaction", inTxn, points, 1},
 		{"sharded prepared", sharded, executes, 1},
 		{"unsharded write", plain, [][]byte{query("UPDATE t SET c=1 WHERE id=7")}, 0},
 	}
 }
 
-// TestForwardAllocatesNothing: what an application repeats costs the forwarding loop no allocation. Counted are those of the
-// whole process, the fake client's and server's included, which have none either.
+// TestForwardAllocatesNothing checks that the fast path does not allocate in the steady state. The count covers the whole process, including the fake client and server, which do not allocate either.
 func TestForwardAllocatesNothing(t *testing.T) {
 	if raceEnabled {
-		t.Skip("the race detector makes pools drop what they are given")
+		t.Skip("sync.Pool drops items under the race detector")
 	}
-	for _, s := range steady(t, fakeGateway(t)) {
+	for _, s := range steadyWorkloads(t, fakeGateway(t)) {
 		t.Run(s.name, func(t *testing.T) {
 			next := 0
 			one := func() {
@@ -353,7 +351,7 @@ func TestForwardAllocatesNothing(t *testing.T) {
 				next++
 			}
 			for range 4 * len(s.commands) {
-				one() // plans are made, connections opened, statements prepared
+				one() // warm up plans, connections and prepared statements
 			}
 			if s.client.scan.Rows != s.rows {
 				t.Fatalf("%d rows came back, want %d", s.client.scan.Rows, s.rows)
@@ -365,9 +363,9 @@ func TestForwardAllocatesNothing(t *testing.T) {
 	}
 }
 
-// BenchmarkForward is one query through the gateway, over loopback, to a server that only answers.
+// BenchmarkForward measures one query through the gateway, over loopback, to a fake server.
 func BenchmarkForward(b *testing.B) {
-	for _, s := range steady(b, fakeGateway(b)) {
+	for _, s := range steadyWorkloads(b, fakeGateway(b)) {
 		b.Run(s.name, func(b *testing.B) {
 			b.ReportAllocs()
 			next := 0

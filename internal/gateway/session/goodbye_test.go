@@ -11,32 +11,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// model is a server that answers everything with OK, as one does that keeps transactions apart.
-type model struct {
-	// takes is called with each statement before it is answered, dies with the id of a session that the server has ended. Both may be nil.
-	takes func(sql []byte)
-	dies  func(id uint32)
-	// immortal says that it ends no session. Else it does when a statement has the word vanish in it, and says that it shuts down
-	// before when it is the word goodbye, or a COMMIT after a statement with the word doomed.
-	immortal bool
-	// says is what a session answers to a statement in place of OK; nil for that.
-	says func(id uint32, sql string) *said
-	// resets counts the resets of connections, which end them if it is nil.
+// scriptedServer is a fake server that responds with OK by default and tracks the transaction status.
+type scriptedServer struct {
+	// onQuery is called with each statement before the response. onDisconnect is called with the ID of a session that the server closed. Both may be nil.
+	onQuery      func(sql []byte)
+	onDisconnect func(id uint32)
+	// neverDisconnect disables the scripted disconnects. By default, a statement that contains "vanish" closes the session. A statement that contains "goodbye", or a COMMIT after one that contains "doomed", gets a shutdown error before the close.
+	neverDisconnect bool
+	// respond overrides the response to a statement. A nil result means the default response.
+	respond func(id uint32, sql string) *scriptedResponse
+	// resets counts COM_RESET_CONNECTION commands. If it is nil, that command closes the connection.
 	resets *atomic.Int32
 }
 
-// said is an answer: an error, a row, the wish for a file, or else what OK says.
-type said struct {
+// scriptedResponse is an error, a row, a LOCAL INFILE request or, by default, an OK packet.
+type scriptedResponse struct {
 	my   *wire.MySQLError
 	row  []byte
 	file bool
 	ok   wire.OK
-	// last says that the server ends the session then.
-	last bool
+	// closeAfter closes the session after the response.
+	closeAfter bool
 }
 
-// answer sends what is said.
-func (a *said) answer(c *wire.Conn, caps wire.Capability, status uint16) error {
+// send writes the response.
+func (a *scriptedResponse) send(c *wire.Conn, caps wire.Capability, status uint16) error {
 	a.ok.Status |= status
 	packet := frame(1, wire.AppendOK(nil, a.ok, caps, false))
 	switch {
@@ -63,23 +62,23 @@ func (a *said) answer(c *wire.Conn, caps wire.Capability, status uint16) error {
 	return c.WriteRaw(packet)
 }
 
-// dyingServer is a model that dies.
-func dyingServer(t testing.TB) string { return model{}.start(t) }
+// disconnectingServer starts a scriptedServer with the default disconnect behavior.
+func disconnectingServer(t testing.TB) string { return scriptedServer{}.start(t) }
 
-func (m model) start(t testing.TB) string {
+func (m scriptedServer) start(t testing.TB) string {
 	var ids atomic.Uint32
 	return listen(t, func(nc net.Conn) {
 		id := ids.Add(1)
-		died := m.serve(nc, id)
+		disconnected := m.serve(nc, id)
 		_ = nc.Close() // it may be closed already
-		if died && m.dies != nil {
-			m.dies(id)
+		if disconnected && m.onDisconnect != nil {
+			m.onDisconnect(id)
 		}
 	})
 }
 
-// serve answers a client until that leaves, or the server dies.
-func (m model) serve(nc net.Conn, id uint32) (died bool) {
+// serve handles one connection until either side closes it.
+func (m scriptedServer) serve(nc net.Conn, id uint32) (disconnected bool) {
 	c, login, err := greet(nc, id)
 	if err != nil {
 		return false
@@ -94,34 +93,34 @@ func (m model) serve(nc net.Conn, id uint32) (died bool) {
 		if err != nil || payload[0] != wire.ComQuery {
 			return false
 		}
-		if m.takes != nil {
-			m.takes(payload[1:])
+		if m.onQuery != nil {
+			m.onQuery(payload[1:])
 		}
-		is := func(word string) bool { return bytes.Contains(payload, []byte(word)) }
-		if !m.immortal && is("vanish") {
+		contains := func(word string) bool { return bytes.Contains(payload, []byte(word)) }
+		if !m.neverDisconnect && contains("vanish") {
 			return true
 		}
-		if !m.immortal && (is("goodbye") || doomed && is("COMMIT")) {
+		if !m.neverDisconnect && (contains("goodbye") || doomed && contains("COMMIT")) {
 			my := &wire.MySQLError{Errno: 1053, State: "08S01", Message: "Server shutdown in progress"}
 			_ = c.WriteRaw(frame(1, wire.AppendErr(nil, my))) // the gateway may be gone
 			return true
 		}
-		open = is("START TRANSACTION") || open && !is("COMMIT") && !is("ROLLBACK")
-		doomed = doomed || is("doomed")
+		open = contains("START TRANSACTION") || open && !contains("COMMIT") && !contains("ROLLBACK")
+		doomed = doomed || contains("doomed")
 		status := wire.StatusAutocommit
 		if open {
 			status |= wire.StatusInTrans
 		}
 		reply := frame(1, wire.AppendOK(nil, wire.OK{Status: status, Affected: 1}, login.Caps, false))
-		if m.says != nil {
-			if a := m.says(id, string(payload[1:])); a != nil {
-				if err := a.answer(c, login.Caps, status); err != nil || a.last {
+		if m.respond != nil {
+			if a := m.respond(id, string(payload[1:])); a != nil {
+				if err := a.send(c, login.Caps, status); err != nil || a.closeAfter {
 					return false
 				}
 				continue
 			}
 		}
-		if is("read_only") || is("GET_LOCK") {
+		if contains("read_only") || contains("GET_LOCK") {
 			reply = oneRow(login.Caps, []byte("\x010"))
 		}
 		if err := c.WriteRaw(reply); err != nil {
@@ -130,23 +129,22 @@ func (m model) serve(nc net.Conn, id uint32) (died bool) {
 	}
 }
 
-// TestGoodbye: of a write on which the server says good-bye nobody is told that it failed, unless it was in a transaction that is not
-// committed.
-func TestGoodbye(t *testing.T) {
+// TestServerDisconnectDuringWrite checks that a write interrupted by a server shutdown is reported as having an unknown outcome. A write in an uncommitted transaction is reported as rolled back.
+func TestServerDisconnectDuringWrite(t *testing.T) {
 	const unknown, rolledBack = 1180, 1213
-	addr := gatewayOver(t, dyingServer)
+	addr := gatewayOver(t, disconnectingServer)
 	for name, tt := range map[string]struct {
 		statements []string // all but the last one succeed
 		want       uint16
 	}{
-		"a write":                       {[]string{"INSERT INTO t VALUES ('goodbye')"}, unknown},
-		"a write on a kept connection":  {[]string{"SELECT GET_LOCK('x', 1)", "INSERT INTO t VALUES ('goodbye')"}, unknown},
-		"a write that assigns":          {[]string{"INSERT INTO t VALUES (@a := 'goodbye')"}, unknown},
-		"a COMMIT":                      {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "COMMIT"}, unknown},
-		"a write before the COMMIT":     {[]string{"BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES ('goodbye')"}, rolledBack},
-		"DDL":                           {[]string{"CREATE TABLE goodbye (a INT)"}, unknown},
-		"DDL without autocommit":        {[]string{"SET autocommit = 0", "CREATE TABLE goodbye (a INT)"}, unknown},
-		"a COMMIT that comes by itself": {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "BEGIN"}, unknown},
+		"a write":                          {[]string{"INSERT INTO t VALUES ('goodbye')"}, unknown},
+		"a write on a reserved connection": {[]string{"SELECT GET_LOCK('x', 1)", "INSERT INTO t VALUES ('goodbye')"}, unknown},
+		"a write that assigns":             {[]string{"INSERT INTO t VALUES (@a := 'goodbye')"}, unknown},
+		"a COMMIT":                         {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "COMMIT"}, unknown},
+		"a write before the COMMIT":        {[]string{"BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES ('goodbye')"}, rolledBack},
+		"DDL":                              {[]string{"CREATE TABLE goodbye (a INT)"}, unknown},
+		"DDL without autocommit":           {[]string{"SET autocommit = 0", "CREATE TABLE goodbye (a INT)"}, unknown},
+		"an implicit COMMIT":               {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "BEGIN"}, unknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -9,33 +9,30 @@ import (
 )
 
 const (
-	// largeText is the length from which a statement asks for the memory that its parsing and its copies take. What a
-	// shorter one takes, some 20 MiB at worst, is bounded by how many are parsed at once: as many as there are processors.
+	// largeText is the size from which a statement reserves memory for parsing and for its copies. A shorter statement needs about 20 MiB at worst, and only one per CPU is parsed at a time.
 	largeText = 256 << 10
-	// textCopies is how many copies of a statement's text an executor makes: one as it writes the texts for the shards,
-	// one for the redo of a transaction.
+	// textCopies is the number of copies of a statement's SQL that the executor creates: one for the per-shard statements and one for the transaction's redo log.
 	textCopies = 2
 )
 
-// parsing claims the memory that it takes to parse and plan a statement, if that is much.
-func (s *Session) parsing(sql []byte) error {
+// reserveForParse reserves the memory needed to parse and plan a large statement.
+func (s *Session) reserveForParse(sql []byte) error {
 	if len(sql) < largeText {
 		return nil
 	}
-	return s.back.Claim(parse.Weight(sql, s.back.Mode))
+	return s.back.ReserveMemory(parse.EstimateMemory(sql, s.back.Mode))
 }
 
-// copying claims the memory for the executor's copies of a statement, if that is much.
-func (s *Session) copying(sql []byte) error {
+// reserveForCopies reserves the memory for the executor's copies of a large statement.
+func (s *Session) reserveForCopies(sql []byte) error {
 	if len(sql) < largeText {
 		return nil
 	}
-	return s.back.Claim(textCopies * len(sql))
+	return s.back.ReserveMemory(textCopies * len(sql))
 }
 
-// tooBigNow answers a command that there was no memory to read. Of one that has no answer nobody would know that it is
-// missing: then the session ends.
-func (s *Session) tooBigNow(r *wire.RefusedError) error {
+// rejectForMemory responds to a command that could not be read for lack of memory. If the command has no response, the client could not detect that it was dropped, so the session ends.
+func (s *Session) rejectForMemory(r *wire.RefusedError) error {
 	err := s.fail(r.Err)
 	if err == nil && (r.Command == wire.ComStmtSendLongData || r.Command == wire.ComStmtClose) {
 		return r
@@ -43,28 +40,25 @@ func (s *Session) tooBigNow(r *wire.RefusedError) error {
 	return err
 }
 
-// Stalled says for how long the client has kept what the session holds from others: it does not take its rows, is slow
-// with a large command, or leaves the data of a prepared statement unused. Safe for any
-// goroutine.
+// Stalled returns how long the client has been stalled: not reading its rows, sending a large command slowly, or leaving prepared statement long data unused. It is safe for concurrent use.
 func (s *Session) Stalled(now time.Time) time.Duration {
-	d := s.to.Conn.Stalled(now)
-	if since := s.idleWith.Load(); since != 0 {
+	d := s.resp.Conn.Stalled(now)
+	if since := s.longDataIdleSince.Load(); since != 0 {
 		d = max(d, now.Sub(time.Unix(0, since)))
 	}
 	return d
 }
 
-// Holds says whether others may wait for what the session holds: a connection of the pool or, if that is nil, memory. Safe for any
-// goroutine.
+// Holds reports whether the session holds a connection from p, or reserved memory if p is nil. It is safe for concurrent use.
 func (s *Session) Holds(p *pool.Pool) bool {
 	if p == nil {
-		return s.back.Memory.Held() > 0
+		return s.back.Memory.Reserved() > 0
 	}
-	return s.back.Uses(p)
+	return s.back.UsesPool(p)
 }
 
-// Cut ends the session for a reason that is logged. Safe for any goroutine.
-func (s *Session) Cut(why error) {
-	s.log.Info("client connection ended", "user", s.me.User(), "remote", s.to.Conn.NetConn().RemoteAddr(), "error", why)
+// Disconnect logs reason and ends the session. It is safe for concurrent use.
+func (s *Session) Disconnect(reason error) {
+	s.log.Info("client connection ended", "user", s.client.User(), "remote", s.resp.Conn.NetConn().RemoteAddr(), "error", reason)
 	s.Kill(false)
 }

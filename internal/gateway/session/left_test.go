@@ -19,24 +19,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// heard is what servers were told.
-type heard struct {
-	mu   sync.Mutex
-	list []string
-	by   map[string]uint32 // statement to the session that had it last
+// queryLog records the statements that the servers received.
+type queryLog struct {
+	mu        sync.Mutex
+	list      []string
+	sessionOf map[string]uint32 // maps a statement to the last session that ran it
 }
 
-func (h *heard) hear(id uint32, sql string) {
+func (h *queryLog) record(id uint32, sql string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.by == nil {
-		h.by = map[string]uint32{}
+	if h.sessionOf == nil {
+		h.sessionOf = map[string]uint32{}
 	}
-	h.list, h.by[sql] = append(h.list, sql), id
+	h.list, h.sessionOf[sql] = append(h.list, sql), id
 }
 
-// take returns what came since the last call, without settings of connections.
-func (h *heard) take() []string {
+// take returns the statements since the last call, excluding connection setup.
+func (h *queryLog) take() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	list := slices.DeleteFunc(h.list, func(q string) bool { return strings.HasPrefix(q, "SET ") || strings.Contains(q, "read_only") })
@@ -44,13 +44,13 @@ func (h *heard) take() []string {
 	return list
 }
 
-func (h *heard) session(sql string) uint32 {
+func (h *queryLog) session(sql string) uint32 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.by[sql]
+	return h.sessionOf[sql]
 }
 
-func dialed(t *testing.T, addr, keyspace string) *client.Conn {
+func mustDial(t *testing.T, addr, keyspace string) *client.Conn {
 	t.Helper()
 	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: keyspace, LocalFiles: true})
 	if err != nil {
@@ -60,8 +60,8 @@ func dialed(t *testing.T, addr, keyspace string) *client.Conn {
 	return c
 }
 
-// try runs statements and returns the number of the last one's error, 0 for none. Those before must succeed.
-func try(t *testing.T, c *client.Conn, statements ...string) uint16 {
+// runStatements returns the error number of the last statement, or 0. All earlier statements must succeed.
+func runStatements(t *testing.T, c *client.Conn, statements ...string) uint16 {
 	t.Helper()
 	for i, sql := range statements {
 		_, _, err := c.QueryAll(t.Context(), sql)
@@ -76,44 +76,44 @@ func try(t *testing.T, c *client.Conn, statements ...string) uint16 {
 	return 0
 }
 
-// TestExecuteOfExecute: a text that executes itself would never end.
-func TestExecuteOfExecute(t *testing.T) {
+// A prepared statement that executes itself would recurse forever.
+func TestNestedExecuteIsRejected(t *testing.T) {
 	const refused = 1295
-	c := dialed(t, gatewayOver(t, model{}.start), "plain")
+	c := mustDial(t, gatewayOver(t, scriptedServer{}.start), "plain")
 	for _, q := range []string{
 		"PREPARE s FROM 'EXECUTE s'", "PREPARE s FROM 'PREPARE s FROM ''DO 1'''", "PREPARE s FROM 'DEALLOCATE PREPARE s'",
 		"EXECUTE IMMEDIATE 'EXECUTE IMMEDIATE ''DO 1'''", "EXECUTE IMMEDIATE 'EXECUTE s'",
 	} {
-		if got := try(t, c, "PREPARE s FROM 'DO 1'", q); got != refused {
+		if got := runStatements(t, c, "PREPARE s FROM 'DO 1'", q); got != refused {
 			t.Errorf("%s: error %d, want %d", q, got, refused)
 		}
 	}
-	if got := try(t, c, "PREPARE s FROM 'DELETE FROM t'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'", "EXECUTE s"); got != 0 {
-		t.Errorf("a text that is none of these: error %d", got)
+	if got := runStatements(t, c, "PREPARE s FROM 'DELETE FROM t'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'", "EXECUTE s"); got != 0 {
+		t.Errorf("ordinary prepared statement: error %d", got)
 	}
 }
 
-// TestDDLAgain: DDL whose shape is known commits and keeps its connection as it does the first time.
-func TestDDLAgain(t *testing.T) {
-	var h heard
-	addr := gatewayOver(t, model{says: func(id uint32, sql string) *said { h.hear(id, sql); return nil }}.start)
+// TestRepeatedDDL checks that DDL with a known fingerprint commits implicitly and reserves its connection, as on the first run.
+func TestRepeatedDDL(t *testing.T) {
+	var h queryLog
+	addr := gatewayOver(t, scriptedServer{respond: func(id uint32, sql string) *scriptedResponse { h.record(id, sql); return nil }}.start)
 	const truncate, temporary, insert = "TRUNCATE t", "CREATE TEMPORARY TABLE x (a INT)", "INSERT INTO x VALUES (1)"
 	for i := range 3 {
-		c := dialed(t, addr, "plain")
-		if errno := try(t, c, "BEGIN", "INSERT INTO t VALUES (1)", truncate); errno != 0 {
+		c := mustDial(t, addr, "plain")
+		if errno := runStatements(t, c, "BEGIN", "INSERT INTO t VALUES (1)", truncate); errno != 0 {
 			t.Fatalf("error %d", errno)
 		}
 		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT", truncate}; !slices.Equal(got, want) {
-			t.Errorf("time %d: servers were told %q, want %q", i+1, got, want)
+			t.Errorf("run %d: servers received %q, want %q", i+1, got, want)
 		}
 	}
-	c := dialed(t, addr, "plain")
+	c := mustDial(t, addr, "plain")
 	st, err := c.Prepare(t.Context(), truncate)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3 {
-		try(t, c, "BEGIN", "INSERT INTO t VALUES (1)")
+		runStatements(t, c, "BEGIN", "INSERT INTO t VALUES (1)")
 		rows, err := st.Execute(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -122,22 +122,22 @@ func TestDDLAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT", truncate}; !slices.Equal(got, want) {
-			t.Errorf("time %d, prepared: servers were told %q, want %q", i+1, got, want)
+			t.Errorf("run %d, prepared: servers received %q, want %q", i+1, got, want)
 		}
 	}
 	for i := range 3 {
-		owner, other := dialed(t, addr, "plain"), dialed(t, addr, "plain")
-		if errno := max(try(t, owner, temporary), try(t, other, insert)); errno != 0 {
+		owner, other := mustDial(t, addr, "plain"), mustDial(t, addr, "plain")
+		if errno := max(runStatements(t, owner, temporary), runStatements(t, other, insert)); errno != 0 {
 			t.Fatalf("error %d", errno)
 		}
 		if h.session(temporary) == h.session(insert) {
-			t.Errorf("time %d: another client writes into a temporary table", i+1)
+			t.Errorf("run %d: another client got the connection with the temporary table", i+1)
 		}
 	}
 }
 
-// TestIdleClientsKeepNothing: what large commands took is free when their clients idle.
-func TestIdleClientsKeepNothing(t *testing.T) {
+// TestIdleClientsReleaseBuffers checks that the memory of large commands is freed while their clients are idle.
+func TestIdleClientsReleaseBuffers(t *testing.T) {
 	addr := fakeGateway(t)
 	const clients, size, spare = 24, 900 << 10, 8 << 20
 	large := bytes.Repeat([]byte("x"), size)
@@ -153,48 +153,48 @@ func TestIdleClientsKeepNothing(t *testing.T) {
 		all = append(all, c)
 		executes = append(executes, frame(0, wire.AppendStmtExecute(nil, st.ID, 0, []wire.Param{{Type: wire.TypeBlob, Raw: large}}, nil, c.c.Caps())))
 	}
-	held := func() uint64 {
+	heapAlloc := func() uint64 {
 		var m runtime.MemStats
-		for range 3 { // what a sync.Pool has goes with the second
+		for range 3 { // sync.Pool contents survive one GC cycle
 			runtime.GC()
 		}
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
-	before := held()
+	before := heapAlloc()
 	for i, c := range all {
 		c.do(t, query)
 		c.do(t, executes[i])
 	}
-	if after := held(); after > before+spare {
+	if after := heapAlloc(); after > before+spare {
 		t.Errorf("%d clients keep %d MiB after commands of %d KiB", clients, (after-before)>>20, size>>10)
 	}
 	runtime.KeepAlive(executes)
 }
 
-// TestLastInsertID: LAST_INSERT_ID() does not follow an id that the statement gave, and warnings outlive the question whose it was.
+// TestLastInsertID checks that an explicitly inserted ID does not change LAST_INSERT_ID(), and that the query for the ID does not clear the warnings.
 func TestLastInsertID(t *testing.T) {
 	const parent, log, assigning = "INSERT INTO t(n) VALUES(1)", "INSERT INTO log(id) VALUES(7)", "INSERT INTO log(id) VALUES(@a := 7)"
-	var h heard
-	addr := gatewayOver(t, model{says: func(id uint32, sql string) *said {
-		h.hear(id, sql)
+	var h queryLog
+	addr := gatewayOver(t, scriptedServer{respond: func(id uint32, sql string) *scriptedResponse {
+		h.record(id, sql)
 		switch sql {
 		case parent:
-			return &said{ok: wire.OK{Affected: 1, InsertID: 3}}
+			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 3}}
 		case log, assigning:
-			return &said{ok: wire.OK{Affected: 1, InsertID: 7, Warnings: 1}}
+			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 7, Warnings: 1}}
 		case "SELECT LAST_INSERT_ID()":
-			return &said{row: []byte("\x013")}
+			return &scriptedResponse{row: []byte("\x013")}
 		case "SELECT @`a`":
-			return &said{row: []byte("\x017")}
+			return &scriptedResponse{row: []byte("\x017")}
 		}
 		return nil
 	}}.start)
 	for name, f := range map[string]func(*testing.T, *client.Conn){
-		"one by one":           func(t *testing.T, c *client.Conn) { try(t, c, parent, log) },
-		"assigning a variable": func(t *testing.T, c *client.Conn) { try(t, c, parent, assigning) },
+		"one by one":           func(t *testing.T, c *client.Conn) { runStatements(t, c, parent, log) },
+		"assigning a variable": func(t *testing.T, c *client.Conn) { runStatements(t, c, parent, assigning) },
 		"in one command": func(t *testing.T, c *client.Conn) {
-			if err := c.SetOption(t.Context(), 0); err != nil { // several statements
+			if err := c.SetOption(t.Context(), 0); err != nil { // enable multi-statements
 				t.Fatal(err)
 			}
 			rows, err := c.Query(t.Context(), parent+";"+log)
@@ -209,32 +209,32 @@ func TestLastInsertID(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := dialed(t, addr, "plain")
+			c := mustDial(t, addr, "plain")
 			f(t, c)
-			told := h.take()
-			asked, warnings := slices.Index(told, "SELECT LAST_INSERT_ID()"), slices.Index(told, "SHOW WARNINGS")
-			if warnings < 0 || asked < warnings {
-				t.Errorf("the warnings are not asked for first: %q", told)
+			received := h.take()
+			idQuery, warnings := slices.Index(received, "SELECT LAST_INSERT_ID()"), slices.Index(received, "SHOW WARNINGS")
+			if warnings < 0 || idQuery < warnings {
+				t.Errorf("warnings were not fetched first: %q", received)
 			}
-			try(t, c, "INSERT INTO child(pid) VALUES(LAST_INSERT_ID())")
+			runStatements(t, c, "INSERT INTO child(pid) VALUES(LAST_INSERT_ID())")
 			if got, want := h.take(), "INSERT INTO child(pid) VALUES(3)"; !slices.Contains(got, want) {
-				t.Errorf("servers were told %q, want %s", got, want)
+				t.Errorf("servers received %q, want %s", got, want)
 			}
 		})
 	}
 }
 
-// TestLoadInTransaction: a client's file can't be read again, so there is nothing to repeat a LOAD DATA with.
+// LOAD DATA is unsafe for replay, because the client's file cannot be read again.
 func TestLoadInTransaction(t *testing.T) {
-	const load, inexact = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t", "UPDATE sharded.t SET c = RAND() WHERE id = 1"
-	addr := gatewayOver(t, model{says: func(_ uint32, sql string) *said {
+	const load, nondeterministic = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t", "UPDATE sharded.t SET c = RAND() WHERE id = 1"
+	addr := gatewayOver(t, scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 		if sql == load {
-			return &said{file: true, ok: wire.OK{Affected: 1}}
+			return &scriptedResponse{file: true, ok: wire.OK{Affected: 1}}
 		}
 		return nil
 	}}.start)
-	c := dialed(t, addr, "plain")
-	if errno := try(t, c, "BEGIN", inexact); errno != 0 {
+	c := mustDial(t, addr, "plain")
+	if errno := runStatements(t, c, "BEGIN", nondeterministic); errno != 0 {
 		t.Fatalf("error %d", errno)
 	}
 	if _, err := c.Load(t.Context(), load, strings.NewReader("1\n")); err != nil {
@@ -242,38 +242,38 @@ func TestLoadInTransaction(t *testing.T) {
 	}
 	_, _, err := c.QueryAll(t.Context(), "COMMIT")
 	if err == nil || !strings.Contains(fmt.Sprint(err), "LOAD DATA") {
-		t.Errorf("COMMIT of two writes that can't be repeated: %v", err)
+		t.Errorf("COMMIT of two writes that are unsafe for replay: %v", err)
 	}
 }
 
-// TestFailedCall: a procedure that fails may have written before.
-func TestFailedCall(t *testing.T) {
-	addr := gatewayOver(t, model{says: func(_ uint32, sql string) *said {
+// A failed stored procedure may already have written.
+func TestFailedCallCountsAsWrite(t *testing.T) {
+	addr := gatewayOver(t, scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 		if strings.HasPrefix(sql, "CALL") {
-			return &said{my: &wire.MySQLError{Errno: 1644, State: "45000", Message: "signal"}, last: true}
+			return &scriptedResponse{my: &wire.MySQLError{Errno: 1644, State: "45000", Message: "signal"}, closeAfter: true}
 		}
 		return nil
 	}}.start)
-	c := dialed(t, addr, "plain")
+	c := mustDial(t, addr, "plain")
 	const signal = 1644
-	if errno := try(t, c, "BEGIN", "CALL p()"); errno != signal {
+	if errno := runStatements(t, c, "BEGIN", "CALL p()"); errno != signal {
 		t.Fatalf("error %d", errno)
 	}
-	if errno := try(t, c, "COMMIT"); errno == 0 {
-		t.Error("COMMIT says OK for what the server has rolled back")
+	if errno := runStatements(t, c, "COMMIT"); errno == 0 {
+		t.Error("COMMIT succeeded although the server rolled back")
 	}
 }
 
-// TestSoiled: what a LOAD DATA or a function sets on its connection reaches no other client. Other statements cost no reset.
-func TestSoiled(t *testing.T) {
+// TestDirtyConnectionIsReset checks that state set by LOAD DATA or a stored function does not leak to other clients, and that other statements cause no reset.
+func TestDirtyConnectionIsReset(t *testing.T) {
 	const load = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t (@v)"
 	var resets atomic.Int32
-	addr := gatewayOver(t, model{resets: &resets, says: func(_ uint32, sql string) *said {
+	addr := gatewayOver(t, scriptedServer{resets: &resets, respond: func(_ uint32, sql string) *scriptedResponse {
 		switch {
 		case sql == load:
-			return &said{file: true, ok: wire.OK{Affected: 1}}
+			return &scriptedResponse{file: true, ok: wire.OK{Affected: 1}}
 		case strings.Contains(sql, "(1)") && strings.HasPrefix(sql, "SELECT"):
-			return &said{row: []byte("\x011")}
+			return &scriptedResponse{row: []byte("\x011")}
 		}
 		return nil
 	}}.start)
@@ -284,8 +284,8 @@ func TestSoiled(t *testing.T) {
 		t.Run(c.sql, func(t *testing.T) {
 			for _, begin := range []string{"DO 0", "BEGIN"} {
 				resets.Store(0)
-				one := dialed(t, addr, "plain")
-				try(t, one, begin)
+				one := mustDial(t, addr, "plain")
+				runStatements(t, one, begin)
 				var err error
 				if c.sql == load {
 					_, err = one.Load(t.Context(), load, strings.NewReader("1\n"))
@@ -295,8 +295,8 @@ func TestSoiled(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				try(t, one, "COMMIT")
-				try(t, dialed(t, addr, "plain"), "DELETE FROM t")
+				runStatements(t, one, "COMMIT")
+				runStatements(t, mustDial(t, addr, "plain"), "DELETE FROM t")
 				if got := resets.Load(); got != c.want {
 					t.Errorf("after %s: %d resets before the next client's statement, want %d", begin, got, c.want)
 				}
@@ -305,66 +305,65 @@ func TestSoiled(t *testing.T) {
 	}
 }
 
-// TestLookupOfTriedInsert: an INSERT that is tried again does not meet its own row in the table of a unique lookup vindex with autocommit, also if it is planned anew because other
-// shards serve by then, and its key is one that a server makes up. The next INSERT of the same value does.
-func TestLookupOfTriedInsert(t *testing.T) {
+// TestRetriedInsertWithAutocommitLookup checks that a retried INSERT does not conflict with its own row in a unique autocommit lookup vindex. This must hold even if a layout change forces a new plan and the sharding key is generated by a server. A second INSERT of the same value must conflict.
+func TestRetriedInsertWithAutocommitLookup(t *testing.T) {
 	const duplicate, readOnly = 1062, 1836
-	for name, moves := range map[string]bool{"same shards": false, "others": true} {
+	for name, moves := range map[string]bool{"same shards": false, "layout changed": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var shared atomic.Pointer[topo.Topo] // the servers run before it is there
+			var shared atomic.Pointer[topo.Topo] // the servers start before the topology exists
 			var found, refused atomic.Bool
-			var drawn atomic.Int32
-			addr, top := gatewayAndTopology(t, model{says: func(_ uint32, sql string) *said {
+			var generated atomic.Int32
+			addr, top := gatewayAndTopology(t, scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 				switch {
 				case strings.HasPrefix(sql, "SELECT UUID_SHORT()"):
-					return &said{row: fmt.Appendf(nil, "\x01%d", drawn.Add(1))}
+					return &scriptedResponse{row: fmt.Appendf(nil, "\x01%d", generated.Add(1))}
 				case strings.HasPrefix(sql, "insert into `plain`.`by_mail`") && found.Swap(true):
-					return &said{my: &wire.MySQLError{Errno: duplicate, State: "23000", Message: "Duplicate entry 'a@b' for key 'mail'"}}
+					return &scriptedResponse{my: &wire.MySQLError{Errno: duplicate, State: "23000", Message: "Duplicate entry 'a@b' for key 'mail'"}}
 				case strings.HasPrefix(sql, "INSERT INTO") && !refused.Swap(true):
 					if moves {
 						if err := shared.Load().CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("another")}); err != nil {
 							t.Error(err)
 						}
 					}
-					return &said{my: &wire.MySQLError{Errno: readOnly, State: "HY000", Message: "Running in read-only mode"}}
+					return &scriptedResponse{my: &wire.MySQLError{Errno: readOnly, State: "HY000", Message: "Running in read-only mode"}}
 				}
 				return nil
 			}}.start)
 			shared.Store(top)
-			c := dialed(t, addr, "sharded")
+			c := mustDial(t, addr, "sharded")
 			const insert = "INSERT INTO person (id, mail) VALUES (UUID_SHORT(), 'a@b')"
-			if errno := try(t, c, insert); errno != 0 || !found.Load() || !refused.Load() {
+			if errno := runStatements(t, c, insert); errno != 0 || !found.Load() || !refused.Load() {
 				t.Errorf("error %d; the lookup row was written: %v, the row was refused once: %v", errno, found.Load(), refused.Load())
 			}
-			if errno := try(t, c, insert); errno != duplicate {
+			if errno := runStatements(t, c, insert); errno != duplicate {
 				t.Errorf("the same row again: error %d, want %d", errno, duplicate)
 			}
 		})
 	}
 }
 
-// TestLostBesideAnother: a client whose transaction has ended on one shard is told so, also if another shard refuses the same statement for another reason.
-func TestLostBesideAnother(t *testing.T) {
+// TestRollbackErrorTakesPrecedence checks that the client learns of its transaction's rollback on one shard, even if another shard fails the same statement for a different reason.
+func TestRollbackErrorTakesPrecedence(t *testing.T) {
 	const both = "SELECT a FROM t"
 	var started atomic.Int32
 	gone := make(chan struct{})
 	addr := gatewayOver(t, func(t testing.TB) string {
 		at := started.Add(1) // plain, -80, 80-
-		return model{says: func(_ uint32, sql string) *said {
+		return scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 			switch {
 			case !strings.HasPrefix(strings.ToUpper(sql), "SELECT A"):
 				return nil
 			case at == 3:
 				defer close(gone)
-				return &said{my: &wire.MySQLError{Errno: 1053, State: "08S01", Message: "Server shutdown in progress"}, last: true}
+				return &scriptedResponse{my: &wire.MySQLError{Errno: 1053, State: "08S01", Message: "Server shutdown in progress"}, closeAfter: true}
 			}
 			<-gone
-			return &said{my: &wire.MySQLError{Errno: 1146, State: "42S02", Message: "no such table"}}
+			return &scriptedResponse{my: &wire.MySQLError{Errno: 1146, State: "42S02", Message: "no such table"}}
 		}}.start(t)
 	})
-	c := dialed(t, addr, "sharded")
-	if errno := try(t, c, "BEGIN", "UPDATE t SET a = 1 WHERE id = 4", both); errno != 1213 {
-		t.Errorf("error %d, and the transaction was rolled back", errno)
+	c := mustDial(t, addr, "sharded")
+	if errno := runStatements(t, c, "BEGIN", "UPDATE t SET a = 1 WHERE id = 4", both); errno != 1213 {
+		t.Errorf("got error %d, want 1213 because the transaction was rolled back", errno)
 	}
 }

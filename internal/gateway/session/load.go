@@ -17,16 +17,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// relayInfile passes a server's request for a local file on to the client, the client's bytes back, and the answer on.
+// relayInfile forwards a server's LOCAL INFILE request to the client, the file to the server, and the response to the client.
 func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
-	if err := s.to.Conn.WriteRaw(request); err != nil {
+	if err := s.resp.Conn.WriteRaw(request); err != nil {
 		c.Discard()
 		return err
 	}
 	w := c.Wire()
 	w.SetSeq(2)
-	s.to.Conn.SetSeq(2)
-	if err := load.Relay(s.to.Conn, w); err != nil {
+	s.resp.Conn.SetSeq(2)
+	if err := load.Relay(s.resp.Conn, w); err != nil {
 		c.Discard()
 		return err
 	}
@@ -35,16 +35,15 @@ func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 	return s.forward(c, wire.ResponseQuery, !s.back.Tx.Active())
 }
 
-// loadData runs LOAD DATA. On one shard the file's bytes go through as they are; on several they are read as rows,
-// which become inserts.
+// loadData runs LOAD DATA. For a single shard the file is relayed unchanged. For several shards it is parsed and converted to INSERT statements.
 func (s *Session) loadData(snap *target.Snapshot, st *parse.LoadDataStmt, sql []byte, more bool) error {
-	if more || s.follows || s.binary {
-		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA among several statements or prepared", "send it as a statement of its own"))
+	if more || s.continuation || s.binary {
+		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA in a multi-statement query or prepared statement", "send it as a separate statement"))
 	}
 	if !st.Local {
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "FILE (use LOAD DATA LOCAL INFILE)"))
 	}
-	if s.to.Caps&wire.ClientLocalFiles == 0 {
+	if s.resp.Caps&wire.ClientLocalFiles == 0 {
 		return s.fail(errcode.New(errcode.LocalInfileRefused))
 	}
 	name := s.back.Route.Scope.Keyspace
@@ -56,7 +55,7 @@ func (s *Session) loadData(snap *target.Snapshot, st *parse.LoadDataStmt, sql []
 		return s.fail(errcode.New(errcode.NoSuchKeyspace, name))
 	}
 	if len(ks.Shards) == 1 || s.back.Route.Scope.Shard != "" {
-		p := &plan.Plan{Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars, Inexact: "LOAD DATA"}
+		p := &plan.Plan{Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars, ReplayUnsafeReason: "LOAD DATA"}
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, nil, nil)
 		if err != nil {
 			return s.fail(err)
@@ -66,20 +65,19 @@ func (s *Session) loadData(snap *target.Snapshot, st *parse.LoadDataStmt, sql []
 	return s.loadSharded(st)
 }
 
-// loadSharded reads the client's file as rows and inserts them, batch by batch: each is one atomic statement, or part of the
-// client's open transaction.
+// loadSharded parses the client's file and inserts the rows in batches. Each batch is one atomic statement, or part of the client's open transaction.
 func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 	if st.XML || len(st.Set) > 0 {
 		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA with SET or LOAD XML into a sharded table", "load into an unsharded table and INSERT .. SELECT from it"))
 	}
-	in := load.NewFile(s.to.Conn)
+	in := load.NewFile(s.resp.Conn)
 	rows, err := load.NewReader(in, load.FormatOf(st))
 	if err != nil {
 		return s.fail(errcode.New(errcode.Unsupported, err.Error()+" into a sharded table", "load into an unsharded table and INSERT .. SELECT from it"))
 	}
-	rows.Reserve = s.back.Grow
+	rows.Reserve = s.back.TryReserveMemory
 	var into load.Target
-	err = s.back.OnFresh(func(ctx context.Context, c *pool.Conn) error {
+	err = s.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
 		var err error
 		into, err = load.TargetOf(ctx, c, st)
 		return err
@@ -87,13 +85,13 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	if err := s.to.Packet(append([]byte{0xfb}, st.File...)); err != nil {
+	if err := s.resp.Packet(append([]byte{0xfb}, st.File...)); err != nil {
 		return err
 	}
 	s.warnings = s.warnings[:0]
 	var total wire.OK
 	read, loadErr := load.Insert(rows, into, func(sql []byte) error {
-		ok, err := s.insertLoaded(sql)
+		ok, err := s.insertBatch(sql)
 		total.Affected += ok.Affected
 		return err
 	})
@@ -104,31 +102,31 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 		loadErr = errcode.New(errcode.PacketTooLarge, load.MaxRow)
 	}
 	if loadErr != nil {
-		return s.refuse(s.back.Recovered(loadErr)) // the client sends its file once
+		return s.flushErr(s.back.HandleError(loadErr)) // no retry: the client sends its file only once
 	}
 	s.rowCount = int64(total.Affected)
 	total.Info = fmt.Sprintf("Records: %d  Deleted: 0  Skipped: %d  Warnings: %d", read, read-min(read, total.Affected), len(s.warnings))
-	return s.to.OK(total, false)
+	return s.resp.OK(total, false)
 }
 
-// insertLoaded runs one INSERT of a load, again if others have the rows or another server reigns by now.
-func (s *Session) insertLoaded(sql []byte) (wire.OK, error) {
-	alone, until := !s.back.Tx.Active(), time.Now().Add(s.sh.Backend.WaitPrimary)
+// insertBatch runs one INSERT of a LOAD DATA, and retries it after a cutover or reparent.
+func (s *Session) insertBatch(sql []byte) (wire.OK, error) {
+	autocommit, deadline := !s.back.Tx.Active(), time.Now().Add(s.shared.Backend.WaitPrimary)
 	for {
-		ok, err := s.insertNow(sql)
-		if err == nil || !alone || !errors.Is(err, route.ErrMoved) && !s.back.Route.HoldPlan(s.back.Waiting(), until, err) {
+		ok, err := s.insertBatchOnce(sql)
+		if err == nil || !autocommit || !errors.Is(err, route.ErrMoved) && !s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
 			return ok, err
 		}
-		s.back.Recover()
-		s.back.Again()
+		s.back.RollbackIfAborted()
+		s.back.MarkRetry()
 	}
 }
 
-func (s *Session) insertNow(sql []byte) (wire.OK, error) {
-	snap := s.back.Route.Now()
+func (s *Session) insertBatchOnce(sql []byte) (wire.OK, error) {
+	snap := s.back.Route.Snapshot()
 	if len(sql) >= largeText {
-		n := parse.Weight(sql, s.back.Mode) + textCopies*len(sql)
-		if err := s.back.Memory.Claim(n); err != nil {
+		n := parse.EstimateMemory(sql, s.back.Mode) + textCopies*len(sql)
+		if err := s.back.Memory.Reserve(n); err != nil {
 			return wire.OK{}, err
 		}
 		defer s.back.Memory.Release(n)
@@ -143,8 +141,8 @@ func (s *Session) insertNow(sql []byte) (wire.OK, error) {
 		return wire.OK{}, err
 	}
 	r := s.back.Statement(snap)
-	ok, err := s.runPlan(r, p, sql, slots, s.to.Rows(false, false))
-	s.back.Settle()
+	ok, err := s.runPlan(r, p, sql, slots, s.resp.Rows(false, false))
+	s.back.ReleaseIdleConns()
 	s.warnings = append(s.warnings, r.Warnings[:min(len(r.Warnings), backend.MaxWarnings-len(s.warnings))]...)
 	return ok, err
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// isOwn tells the statements that the session answers itself, or takes apart itself.
-func (s *Session) isOwn(stmt parse.Statement) bool {
+// isLocal reports whether the session handles stmt itself instead of passing it to the planner.
+func (s *Session) isLocal(stmt parse.Statement) bool {
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
 		return st.Special != "STATEMENT"
@@ -22,7 +22,7 @@ func (s *Session) isOwn(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return answer.What(st) == "VARIABLES" || answer.Knows(st)
+		return answer.ShowKind(st) == "VARIABLES" || answer.IsLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS"
 	case *parse.OtherStmt:
@@ -31,8 +31,8 @@ func (s *Session) isOwn(stmt parse.Statement) bool {
 	return false
 }
 
-// mayOwn checks a statement of isOwn against the rights of a user who has not all of them.
-func (s *Session) mayOwn(stmt parse.Statement) error {
+// authorizeLocal checks a locally handled statement against the permissions of a restricted user.
+func (s *Session) authorizeLocal(stmt parse.Statement) error {
 	var tables []parse.TableName
 	switch st := stmt.(type) {
 	case *parse.VSchemaStmt:
@@ -49,28 +49,28 @@ func (s *Session) mayOwn(stmt parse.Statement) error {
 		tables = st.Tables
 	}
 	for _, t := range tables {
-		if ks := t.Schema.Name; ks != "" && !s.sh.May(s.login.User, ks) {
+		if ks := t.Schema.Name; ks != "" && !s.shared.CanAccess(s.login.User, ks) {
 			return errcode.New(errcode.KeyspaceDenied, s.login.User, ks)
 		}
 	}
 	return nil
 }
 
-// own runs a statement of isOwn.
-func (s *Session) own(snap *target.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
-	if s.bound || s.readOnly {
-		if err := s.mayOwn(stmt); err != nil {
+// runLocal runs a statement for which isLocal is true.
+func (s *Session) runLocal(snap *target.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
+	if s.restricted || s.readOnly {
+		if err := s.authorizeLocal(stmt); err != nil {
 			return s.fail(err)
 		}
 	}
 	if s.executing {
-		if err := prepared.Nested(stmt); err != nil {
+		if err := prepared.CheckNotNested(stmt); err != nil {
 			return s.fail(err)
 		}
 	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
-		return s.outcome(s.vars.Set(snap, st, sql), more)
+		return s.sendOutcome(s.vars.Set(snap, st, sql), more)
 	case *parse.UseStmt:
 		return s.useStmt(st, more)
 	case *parse.TxnStmt:
@@ -95,41 +95,41 @@ func (s *Session) own(snap *target.Snapshot, stmt parse.Statement, sql []byte, m
 				return s.fail(err)
 			}
 		}
-		return s.done(more)
+		return s.sendOK(more)
 	case *parse.ShowStmt:
 		return s.show(snap, st, sql, more)
 	case *parse.ExplainStmt:
 		return s.explain(snap, st, sql, more)
 	case *parse.OtherStmt:
-		return s.other(st, more)
+		return s.runServerAdmin(st, more)
 	}
-	return s.fail(errcode.New(errcode.InternalFault, "statement of the session's own has no code"))
+	return s.fail(errcode.New(errcode.InternalFault, "no handler for a locally executed statement"))
 }
 
-// done answers OK to a statement that changed nothing on servers.
-func (s *Session) done(more bool) error {
+// sendOK responds with OK to a statement that changed no rows.
+func (s *Session) sendOK(more bool) error {
 	s.rowCount = 0
 	s.warnings = s.warnings[:0]
-	return s.to.OK(wire.OK{}, more)
+	return s.resp.OK(wire.OK{}, more)
 }
 
-// outcome is done for a statement that may have failed.
-func (s *Session) outcome(err error, more bool) error {
+// sendOutcome responds with err, or with OK if err is nil.
+func (s *Session) sendOutcome(err error, more bool) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	return s.done(more)
+	return s.sendOK(more)
 }
 
-// other answers statements about a server as such, which a sharded database has not.
-func (s *Session) other(st *parse.OtherStmt, more bool) error {
+// runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than to a sharded database.
+func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
 	switch st.Words[0] {
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
 	case "FLUSH":
 		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" || st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
 			(len(st.Words) < 3 || st.Words[2] != "WITH") {
-			return s.done(more) // a hint to close files: the servers do that by themselves
+			return s.sendOK(more) // a no-op: the servers close their files themselves
 		}
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
 	default:
@@ -137,7 +137,7 @@ func (s *Session) other(st *parse.OtherStmt, more bool) error {
 	}
 }
 
-// explain answers EXPLAIN FORMAT=PELORUS: how the statement would be routed.
+// explain handles EXPLAIN FORMAT=PELORUS, which shows how a statement would be routed.
 func (s *Session) explain(snap *target.Snapshot, st *parse.ExplainStmt, sql []byte, more bool) error {
 	body := bytes.Clone(st.BodySpan.Text(sql))
 	_, slots, _ := parse.Fingerprint(body, s.back.Mode, nil)
@@ -145,8 +145,8 @@ func (s *Session) explain(snap *target.Snapshot, st *parse.ExplainStmt, sql []by
 	if err != nil {
 		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
 	}
-	if s.isOwn(stmt) {
-		return s.table(more, answer.One("plan", "answered by the gateway"))
+	if s.isLocal(stmt) {
+		return s.sendTextResult(more, answer.SingleColumnResult("plan", "answered by the gateway"))
 	}
 	p, err := plan.Build(body, slots, stmt, s.env(snap))
 	if err != nil {
@@ -154,9 +154,9 @@ func (s *Session) explain(snap *target.Snapshot, st *parse.ExplainStmt, sql []by
 	}
 	var to *target.Shard
 	if p.Fast != nil {
-		to, _ = s.back.Route.Find(snap, p.Fast, body, slots, nil) // the plan is shown without a shard too
+		to, _ = s.back.Route.Find(snap, p.Fast, body, slots, nil) // on error, show the plan without a shard
 	}
-	return s.table(more, answer.Plan(p, to))
+	return s.sendTextResult(more, answer.PlanResult(p, to))
 }
 
 // alterVSchema runs ALTER VSCHEMA.
@@ -164,25 +164,25 @@ func (s *Session) alterVSchema(sql []byte, more bool) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
 	}
-	changed := s.sh.Targets.Changed()
-	if err := s.sh.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
+	changed := s.shared.Targets.Changed()
+	if err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
 		return s.fail(err)
 	}
-	// The client expects its next statement to see the change: wait for the watch, for a bounded time.
-	target.Await(s.ctx, changed)
-	return s.done(more)
+	// The client expects its next statement to see the change, so wait a bounded time for the topology watch.
+	target.WaitForChange(s.ctx, changed)
+	return s.sendOK(more)
 }
 
 // lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the keyspace.
 func (s *Session) lockTables(snap *target.Snapshot, st *parse.LockTablesStmt, sql []byte, more bool) error {
 	if st.Unlock && !s.back.Tx.Locked() {
-		return s.done(more) // as on a server: only the end of locks ends the transaction
+		return s.sendOK(more) // as in MySQL, UNLOCK TABLES commits only if tables were locked
 	}
 	if err := s.back.Commit(); err != nil {
 		return s.fail(err)
 	}
 	if st.Unlock {
-		return s.outcome(s.back.UnlockTables(), more)
+		return s.sendOutcome(s.back.UnlockTables(), more)
 	}
 	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
 	if len(st.Tables) > 0 && st.Tables[0].Schema.Name != "" {
@@ -196,7 +196,7 @@ func (s *Session) lockTables(snap *target.Snapshot, st *parse.LockTablesStmt, sq
 			return s.fail(errcode.New(errcode.CrossKeyspace, ks.Name+", "+t.Schema.Name))
 		}
 	}
-	return s.outcome(s.back.LockTables(ks.Shards, string(sql)), more)
+	return s.sendOutcome(s.back.LockTables(ks.Shards, string(sql)), more)
 }
 
 // kill runs KILL [QUERY] id.
@@ -209,19 +209,19 @@ func (s *Session) kill(snap *target.Snapshot, st *parse.KillStmt, sql []byte, mo
 }
 
 func (s *Session) killStatement(id uint64, queryOnly, more bool) error {
-	victim := s.sh.Clients.Find(id)
+	victim := s.shared.Clients.Find(id)
 	if victim == nil {
 		return s.fail(errcode.New(errcode.NoSuchThread, id))
 	}
 	if victim.User() != s.login.User {
-		return s.fail(errcode.New(errcode.NotYourThread, id))
+		return s.fail(errcode.New(errcode.NotThreadOwner, id))
 	}
-	if victim == s.me { // as a server does it: the statement that is interrupted is this one
+	if victim == s.client { // as in MySQL, the KILL statement interrupts itself
 		if err := s.fail(errcode.New(errcode.Killed)); err != nil || queryOnly {
 			return err
 		}
 		return errQuit
 	}
 	victim.Session().Kill(queryOnly)
-	return s.done(more)
+	return s.sendOK(more)
 }

@@ -18,12 +18,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Values are what the session knows of itself.
+// Values returns the session state that can be substituted into statements.
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
-		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.sh.Version, ConnectionID: s.id,
+		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version, ConnectionID: s.id,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
-		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.me.IdleLimit(), MaxPacket: s.sh.Limits.MaxPacket,
+		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
 	}
 	for _, w := range s.warnings {
 		if w.Level == "Error" {
@@ -33,17 +33,16 @@ func (s *Session) Values() *rewrite.Values {
 	return v
 }
 
-// pins says whether the statement needs a connection that is prepared before and asked afterwards.
-func pins(u *rewrite.Result, p *plan.Plan) bool {
-	return len(u.Assigns) > 0 || u.Locks != rewrite.NoLocks || u.CountsFound && p.Fast != nil // the executor counts over shards itself
+// needsPinnedConn reports whether the statement needs setup or follow-up queries on the same connection.
+func needsPinnedConn(u *rewrite.Result, p *plan.Plan) bool {
+	return len(u.Assigns) > 0 || u.Locks != rewrite.NoLocks || u.CalcFoundRows && p.Fast != nil // the executor counts multi-shard results itself
 }
 
-// runPinned runs a statement that assigns user variables, takes locks or counts found rows: on one shard, with
-// the variables set before and read back afterwards on the same connection.
+// runPinned runs a statement that assigns user variables, uses named locks or has SQL_CALC_FOUND_ROWS. It runs on a single shard. The variables are set beforehand and read back afterwards on the same connection.
 func (s *Session) runPinned(snap *target.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte, slots []parse.Slot, more bool) error {
 	if p.Fast == nil {
 		if u.Locks != rewrite.NoLocks {
-			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards", "take the lock in a statement of its own"))
+			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards", "take the lock in a separate statement"))
 		}
 		return s.fail(errcode.New(errcode.Unsupported, "assigning user variables in a statement over several shards", "select the values and set the variables with SET"))
 	}
@@ -51,62 +50,62 @@ func (s *Session) runPinned(snap *target.Snapshot, p *plan.Plan, stmt parse.Stat
 	if err != nil {
 		return s.fail(err)
 	}
-	if err := s.allowed(p); err != nil {
+	if err := s.authorize(p); err != nil {
 		return s.fail(err)
 	}
-	if u.Locks == rewrite.TakesLock {
-		s.back.Reserve()
+	if u.Locks == rewrite.AcquiresLock {
+		s.back.ReserveConn()
 	}
-	s.limit(p)
-	out := s.to.Rows(s.binary, more)
+	s.applyQueryTimeout(p)
+	out := s.resp.Rows(s.binary, more)
 	s.warnings = s.warnings[:0]
 	var replay [][]byte
-	if set := s.pushUserVars(u); set != "" {
+	if set := s.setUserVarsSQL(u); set != "" {
 		replay = append(replay, []byte(set))
 	}
 	replay = append(replay, sql)
 	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: u.Locks != rewrite.NoLocks}
-	ok, err := s.back.Locking(snap, u.Locks).On(sh, p, q, replay, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-		return s.pinnedAsk(ctx, c, u, sql, out)
+	ok, err := s.back.LockingStatement(snap, u.Locks).WithConn(sh, p, q, replay, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+		return s.queryPinned(ctx, c, u, sql, out)
 	})
 	if err != nil {
-		return s.fail(s.back.Recovered(err))
+		return s.fail(s.back.HandleError(err))
 	}
 	if out.Started() {
 		s.rowCount = -1
-		if !u.CountsFound {
+		if !u.CalcFoundRows {
 			s.foundRows = out.Count()
 		}
 		return out.Finish(ok, more)
 	}
 	s.rowCount = int64(ok.Affected)
-	if ok.InsertID != 0 && !s.given {
+	if ok.InsertID != 0 && !s.explicitID {
 		s.lastInsertID = ok.InsertID
 	}
 	ok.Status = 0
-	return s.to.OK(ok, more)
+	return s.resp.OK(ok, more)
 }
 
-// pinnedShard returns the shard of a statement of runPinned. One that has to do with named locks runs where those are.
+// pinnedShard returns the shard for runPinned. A statement that uses named locks runs on the named lock shard.
 func (s *Session) pinnedShard(snap *target.Snapshot, p *plan.Plan, u *rewrite.Result, sql []byte, slots []parse.Slot) (*target.Shard, error) {
 	if u.Locks == rewrite.NoLocks {
 		return s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	}
-	home, err := route.LockHome(snap)
+	lockShard, err := route.NamedLockShard(snap)
 	if err != nil || len(p.Tables) == 0 {
-		return home, err
+		return lockShard, err
 	}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
-	if err == nil && (sh.Keyspace.Name != home.Keyspace.Name || sh.Name != home.Name) {
-		return nil, errcode.New(errcode.Unsupported, "a named lock together with rows of "+sh.Keyspace.Name+"/"+sh.Name, "take the lock in a statement of its own")
+	if err == nil && (sh.Keyspace.Name != lockShard.Keyspace.Name || sh.Name != lockShard.Name) {
+		return nil, errcode.New(errcode.Unsupported, "a named lock in a statement on shard "+sh.Keyspace.Name+"/"+sh.Name, "take the lock in a separate statement")
 	}
 	return sh, err
 }
 
-// pinnedAsk runs the statement between setting the variables and reading them back.
-func (s *Session) pinnedAsk(ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *reply.Rows) (ok wire.OK, err error) {
+// queryPinned sets the user variables on c, runs the statement and reads the variables back.
+func (s *Session) queryPinned(ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *reply.RowWriter) (ok wire.OK, err error) {
 	c.Dirty = c.Dirty || len(u.Assigns) > 0
-	if set := s.pushUserVars(u); set != "" {
+	if set := s.setUserVarsSQL(u); set != "" {
 		if _, err := c.Exec(ctx, set); err != nil {
 			return ok, err
 		}
@@ -123,24 +122,24 @@ func (s *Session) pinnedAsk(ctx context.Context, c *pool.Conn, u *rewrite.Result
 		return ok, err
 	}
 	ok = rows.OK()
-	if ok.Warnings > 0 && !u.CountsFound { // SHOW WARNINGS would change what FOUND_ROWS() is
+	if ok.Warnings > 0 && !u.CalcFoundRows { // SHOW WARNINGS would change FOUND_ROWS()
 		s.warnings = s.back.Warnings(c, s.warnings[:0])
 	}
 	if out.Started() {
-		ok.Affected = math.MaxUint64 // -1: rows have no count that a replay must have too
+		ok.Affected = math.MaxUint64 // -1: a result set has no count for a replay to verify
 	}
-	s.given = ok.InsertID > 0 && !s.generated(c, ok.InsertID)
+	s.explicitID = ok.InsertID > 0 && !s.isGeneratedID(c, ok.InsertID)
 	return ok, s.pullUserVars(ctx, c, u)
 }
 
-// pushUserVars is the statement that gives a connection the variables that the statement reads, as far as they are set.
-func (s *Session) pushUserVars(u *rewrite.Result) string {
-	return s.vars.Push(slices.Concat(u.Reads, u.Assigns)...)
+// setUserVarsSQL returns the SET statement that copies the statement's defined user variables to a connection.
+func (s *Session) setUserVarsSQL(u *rewrite.Result) string {
+	return s.vars.PushSQL(slices.Concat(u.Reads, u.Assigns)...)
 }
 
-// pullUserVars reads what the statement has assigned and counted.
+// pullUserVars reads back the assigned user variables and FOUND_ROWS().
 func (s *Session) pullUserVars(ctx context.Context, c *pool.Conn, u *rewrite.Result) error {
-	if u.CountsFound {
+	if u.CalcFoundRows {
 		_, rows, err := backend.QueryAll(ctx, c, "SELECT FOUND_ROWS()", 1)
 		if err != nil {
 			return err
@@ -150,7 +149,7 @@ func (s *Session) pullUserVars(ctx context.Context, c *pool.Conn, u *rewrite.Res
 	return s.vars.Pull(ctx, c, u.Assigns)
 }
 
-// Read runs a query within the user's rights and hands its rows to a sink.
+// Read runs a query with the user's permissions and sends its rows to sink.
 func (s *Session) Read(snap *target.Snapshot, sql []byte, sink exec.Sink) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
 	stmt, err := parse.Parse(sql, s.back.Mode)
@@ -161,15 +160,15 @@ func (s *Session) Read(snap *target.Snapshot, sql []byte, sink exec.Sink) error 
 	if err != nil {
 		return err
 	}
-	if err := s.allowed(p); err != nil {
+	if err := s.authorize(p); err != nil {
 		return err
 	}
 	_, err = s.runPlan(s.back.Statement(snap), p, sql, slots, sink)
 	if err != nil {
-		return s.back.Recovered(err)
+		return s.back.HandleError(err)
 	}
 	return nil
 }
 
-// SetLastInsertID makes n what LAST_INSERT_ID() is.
+// SetLastInsertID sets the value of LAST_INSERT_ID().
 func (s *Session) SetLastInsertID(n uint64) { s.lastInsertID = n }

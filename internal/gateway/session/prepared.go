@@ -18,30 +18,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// comPrepare prepares a statement: a server says what its parameters and columns are, the gateway gives the id.
+// comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the gateway assigns the statement ID.
 func (s *Session) comPrepare(payload []byte) error {
 	for {
-		if err := s.prepare(payload); !errors.Is(err, route.ErrMoved) {
+		if err := s.prepareOnce(payload); !errors.Is(err, route.ErrMoved) {
 			return err
 		}
 	}
 }
 
-// prepare is comPrepare under the topology of the moment.
-func (s *Session) prepare(payload []byte) error {
+// prepareOnce is one attempt of comPrepare, with the current topology.
+func (s *Session) prepareOnce(payload []byte) error {
 	sql := append([]byte(nil), payload[1:]...)
-	if err := s.prepared.Full(); err != nil {
+	if err := s.prepared.CheckLimit(); err != nil {
 		return s.fail(err)
 	}
-	snap := s.back.Route.Now()
+	snap := s.back.Route.Snapshot()
 	_, slots, ok := parse.Fingerprint(sql, s.back.Mode, nil)
 	if !ok {
-		return s.fail(errcode.New(errcode.SyntaxError, "the statement can't be read"))
+		return s.fail(errcode.New(errcode.SyntaxError, "cannot tokenize the statement"))
 	}
-	if rewrite.NamesSidecar(sql, slots) {
+	if rewrite.ReferencesSidecar(sql, slots) {
 		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
 	}
-	if err := s.parsing(sql); err != nil {
+	if err := s.reserveForParse(sql); err != nil {
 		return s.fail(err)
 	}
 	stmt, err := parse.Parse(sql, s.back.Mode)
@@ -49,8 +49,8 @@ func (s *Session) prepare(payload []byte) error {
 		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
 	}
 	st := prepared.New(sql, slots, s.back.Route.Scope, s.back.Mode)
-	if s.isOwn(stmt) {
-		return s.keepPrepared(st, nil, nil)
+	if s.isLocal(stmt) {
+		return s.registerPrepared(st, nil, nil)
 	}
 	if err := settings.CheckStatementSet(stmt); err != nil {
 		return s.fail(err)
@@ -62,107 +62,106 @@ func (s *Session) prepare(payload []byte) error {
 	}
 	p, err := plan.Build(sql, slots, stmt, s.env(snap))
 	if err == nil {
-		err = s.allowed(p)
+		err = s.authorize(p)
 	}
 	if err != nil {
 		return s.fail(err)
 	}
-	if u.SQL == nil && !pins(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
+	if u.SQL == nil && !needsPinnedConn(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
 		st.Plan, st.Version = p, snap.Version
 	}
 	if p.Class == plan.DDL {
-		return s.keepPrepared(st, nil, nil)
+		return s.registerPrepared(st, nil, nil)
 	}
-	sh, err := s.back.Route.AnyWith(snap, p)
+	sh, err := s.back.Route.AnyShardForPlan(snap, p)
 	if err != nil {
 		return s.fail(err)
 	}
-	st.Text = s.sh.Prepared.Table.Retain(string(text))
+	st.Text = s.shared.Prepared.Table.Retain(string(text))
 	params, cols, err := s.back.Describe(sh, st.Text)
 	if err != nil {
-		s.sh.Prepared.Table.Drop(st.Text)
+		s.shared.Prepared.Table.Release(st.Text)
 		return s.fail(err)
 	}
-	return s.keepPrepared(st, params, cols)
+	return s.registerPrepared(st, params, cols)
 }
 
-// keepPrepared stores the statement and sends COM_STMT_PREPARE's answer.
-func (s *Session) keepPrepared(st *prepared.Statement, params, cols []wire.Column) error {
+// registerPrepared stores the statement and sends the response to COM_STMT_PREPARE.
+func (s *Session) registerPrepared(st *prepared.Statement, params, cols []wire.Column) error {
 	if err := s.prepared.Add(st); err != nil {
 		return s.fail(err)
 	}
 	if params == nil {
-		params = st.Untyped()
+		params = st.UntypedParams()
 	}
-	return s.to.Prepared(st.ID, params, cols)
+	return s.resp.Prepared(st.ID, params, cols)
 }
 
 func (s *Session) comClose(payload []byte) {
-	if st, err := s.prepared.Of(payload); err == nil {
+	if st, err := s.prepared.Lookup(payload); err == nil {
 		s.cursors.Close(st)
 		s.prepared.Drop(st)
 	}
 }
 
-// forgetPrepared forgets all prepared statements and their cursors.
-func (s *Session) forgetPrepared() {
+// clearPrepared discards all prepared statements and closes their cursors.
+func (s *Session) clearPrepared() {
 	s.cursors.CloseAll()
 	s.prepared.Clear()
 }
 
 func (s *Session) comStmtReset(payload []byte) error {
-	st, err := s.prepared.Of(payload)
+	st, err := s.prepared.Lookup(payload)
 	if err != nil {
 		return s.fail(err)
 	}
 	s.prepared.DropLong(st)
 	s.cursors.Close(st)
-	return s.to.OK(wire.OK{}, false)
+	return s.resp.OK(wire.OK{}, false)
 }
 
-// comLongData keeps a piece of a long parameter. There is no answer, not even to an unknown statement.
+// comLongData handles COM_STMT_SEND_LONG_DATA. The command has no response, even for an unknown statement.
 func (s *Session) comLongData(payload []byte) {
 	d, err := wire.ParseLongData(payload)
 	if err != nil {
 		return
 	}
-	if st, err := s.prepared.Of(payload); err == nil {
+	if st, err := s.prepared.Lookup(payload); err == nil {
 		s.prepared.AddLong(st, d)
 	}
 }
 
-// comExecute runs a prepared statement. A cursor is opened, if the client asks for one, when one server has all the rows;
-// otherwise the rows follow at once, which clients accept.
+// comExecute handles COM_STMT_EXECUTE. A requested cursor is opened only for a single-shard query. Otherwise the rows are sent immediately, which clients accept.
 func (s *Session) comExecute(payload []byte) error {
-	st, err := s.prepared.Of(payload)
+	st, err := s.prepared.Lookup(payload)
 	if err != nil {
 		return s.fail(err)
 	}
 	defer s.prepared.DropLong(st)
 	s.cursors.Close(st)
-	// The statement means the keyspace in which it was prepared.
-	now := s.back.Route.Scope
+	// The statement runs in the keyspace in which it was prepared.
+	savedScope := s.back.Route.Scope
 	s.back.Route.Scope = st.Scope
-	defer func() { s.back.Route.Scope = now }()
-	if err := st.BadLong(); err != nil {
+	defer func() { s.back.Route.Scope = savedScope }()
+	if err := st.LongDataErr(); err != nil {
 		return s.fail(err)
 	}
 	ex := &s.ex
-	if err := st.Parse(ex, payload, s.to.Caps); err != nil {
+	if err := st.Parse(ex, payload, s.resp.Caps); err != nil {
 		return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
 	}
 	for {
-		if err := s.executeNow(st, ex); !errors.Is(err, route.ErrMoved) {
+		if err := s.executeOnce(st, ex); !errors.Is(err, route.ErrMoved) {
 			return err
 		}
 	}
 }
 
-// executeNow runs a prepared statement under the topology of the moment.
-func (s *Session) executeNow(st *prepared.Statement, ex *wire.Execute) error {
-	snap := s.back.Route.Now()
+// executeOnce is one attempt to run a prepared statement, with the current topology.
+func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
+	snap := s.back.Route.Snapshot()
 	if p := s.preparedPlan(snap, st); p != nil {
-		s.limit(p)
+		s.applyQueryTimeout(p)
 		values, err := st.Values(ex)
 		if err != nil {
 			return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
@@ -178,7 +177,7 @@ func (s *Session) executeNow(st *prepared.Statement, ex *wire.Execute) error {
 	return s.executeText(st, ex)
 }
 
-// preparedPlan returns the fast plan of a statement, made again when the topology changed.
+// preparedPlan returns the statement's fast-path plan, or nil. It rebuilds the plan if the topology has changed.
 func (s *Session) preparedPlan(snap *target.Snapshot, st *prepared.Statement) *plan.Plan {
 	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
 		return nil
@@ -194,57 +193,57 @@ func (s *Session) preparedPlan(snap *target.Snapshot, st *prepared.Statement) *p
 		}
 		st.Plan, st.Version = p, snap.Version
 	}
-	if s.back.MustDraw(st.Plan) {
+	if s.back.NeedsPreEvaluation(st.Plan) {
 		return nil
 	}
 	return st.Plan
 }
 
-// executeFast sends the parameters' own bytes to one shard, with that connection's handle for the statement.
+// executeFast forwards the binary parameters to one shard, using that connection's handle for the statement.
 func (s *Session) executeFast(sh *target.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
 	write := p.Writes()
-	s.body, s.slots, s.inSteps = st.SQL, append(s.slots[:0], st.Slots...), backend.LeavesTraces(p)
+	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
 	if s.back.Tx.Active() {
-		if err := s.back.MayRun(sh, write); err != nil {
-			return s.fail(s.back.Recovered(err))
+		if err := s.back.CheckShardAllowed(sh, write); err != nil {
+			return s.fail(s.back.HandleError(err))
 		}
-		pt, err := s.back.Part(s.back.Waiting(), sh, write)
+		pt, err := s.back.ShardSession(s.back.WaitContext(), sh, write)
 		if err != nil {
 			return s.fail(err)
 		}
 		if err := s.back.BeginOn(s.ctx, pt); err != nil {
-			return s.partLost(pt, p, err)
+			return s.handleTxnConnLost(pt, p, err)
 		}
-		s.back.MayLock(pt, p)
+		s.back.NoteLocking(pt, p)
 		began := time.Now()
 		if err := s.executeOn(pt.Conn, st, ex, s.wantsCursor(p, ex), false); err != nil {
 			var my *wire.MySQLError
-			var lost *backend.Lost
+			var lost *backend.ConnLostError
 			if errors.As(err, &my) || errors.As(err, &lost) {
-				return s.partLost(pt, p, err)
+				return s.handleTxnConnLost(pt, p, err)
 			}
 			s.back.Drop(pt)
 			return err
 		}
-		if s.wrote(p) {
+		if s.wroteInTxn(p) {
 			text, err := st.WithParams(ex, s.back.Mode, s.back.Settings)
 			if err != nil {
 				return err
 			}
-			s.back.Wrote(pt, s.scanned(p, text, began))
+			s.back.RecordWrite(pt, s.lastWriteRecord(p, text, began))
 		}
-		s.back.After(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
+		s.back.AfterStatement(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
 		return nil
 	}
 	ep, err := s.back.Endpoint(sh, write)
 	if err != nil {
 		return s.fail(err)
 	}
-	s.on = sh
-	return s.alone(sh, ep, write, func(c *pool.Conn) error {
-		c.Dirty = c.Dirty || backend.Soils(p)
+	s.fastShard = sh
+	return s.runAutocommit(sh, ep, write, func(c *pool.Conn) error {
+		c.Dirty = c.Dirty || backend.DirtiesConn(p)
 		err := s.executeOn(c, st, ex, s.wantsCursor(p, ex), true)
-		if err != nil && refusedPrepare(err) {
+		if err != nil && isPrepareError(err) {
 			c.Release()
 			return s.fail(err)
 		}
@@ -252,15 +251,15 @@ func (s *Session) executeFast(sh *target.Shard, p *plan.Plan, st *prepared.State
 	})
 }
 
-// refusedPrepare says whether an error of executeOn is the server's own about the statement's text.
-func refusedPrepare(err error) bool {
+// isPrepareError reports whether an error from executeOn means that the server rejected the statement's SQL.
+func isPrepareError(err error) bool {
 	_, fenced := errors.AsType[*fencedError](err)
-	_, lost := errors.AsType[*backend.Lost](err)
+	_, lost := errors.AsType[*backend.ConnLostError](err)
 	_, my := errors.AsType[*wire.MySQLError](err)
 	return my && !fenced && !lost
 }
 
-// executeOn sends COM_STMT_EXECUTE, with the connection's handle for the statement, and forwards the answer.
+// executeOn sends COM_STMT_EXECUTE with the connection's handle for the statement, and forwards the response.
 func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execute, withCursor, release bool) error {
 	id, err := s.back.Handle(c, st.Text)
 	if err != nil {
@@ -269,11 +268,11 @@ func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execu
 	var flags byte
 	if withCursor {
 		flags = wire.CursorReadOnly
-		s.cursors.Expect(c, st, id)
-		defer s.cursors.Unexpect()
+		s.cursors.BeginOpen(c, st, id)
+		defer s.cursors.CancelOpen()
 	}
 	for i := range ex.Params {
-		ex.Params[i].Long = false // the value goes with the statement
+		ex.Params[i].Long = false // send long data inline
 	}
 	s.out = wire.AppendStmtExecute(s.out[:0], id, flags, ex.Params, nil, c.Caps())
 	if err := s.sendPacket(c); err != nil {
@@ -282,7 +281,7 @@ func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execu
 	return s.forward(c, wire.ResponseQuery, release)
 }
 
-// sendPacket sends a server the command that s.out is.
+// sendPacket sends the command in s.out to a server.
 func (s *Session) sendPacket(c *pool.Conn) error {
 	w := c.Wire()
 	w.SetSeq(0)
@@ -291,7 +290,7 @@ func (s *Session) sendPacket(c *pool.Conn) error {
 		err = w.Flush()
 	}
 	if err != nil {
-		return &backend.Lost{Err: err}
+		return &backend.ConnLostError{Err: err}
 	}
 	return nil
 }
@@ -307,7 +306,7 @@ func (s *Session) executeText(st *prepared.Statement, ex *wire.Execute) error {
 	return s.query(text, nil, false)
 }
 
-// SQL-level prepared statements keep their text; EXECUTE writes the variables' values into it.
+// Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables' values into that text.
 
 func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
 	text := st.Text
@@ -318,11 +317,11 @@ func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
 		}
 		text = rewrite.Unquote(v, s.back.Mode)
 	}
-	if err := s.prepared.Name(st.Name.Name, text, s.back.Mode); err != nil {
+	if err := s.prepared.AddNamed(st.Name.Name, text, s.back.Mode); err != nil {
 		return s.fail(err)
 	}
 	s.rowCount, s.warnings = 0, s.warnings[:0]
-	return s.to.OK(wire.OK{Info: "Statement prepared"}, more)
+	return s.resp.OK(wire.OK{Info: "Statement prepared"}, more)
 }
 
 func (s *Session) sqlExecute(snap *target.Snapshot, st *parse.ExecuteStmt, sql []byte, more bool) error {
@@ -338,7 +337,7 @@ func (s *Session) sqlExecute(snap *target.Snapshot, st *parse.ExecuteStmt, sql [
 	if err != nil {
 		return s.fail(err)
 	}
-	full, err := prepared.Using(text, s.back.Mode, st.Vars, s.vars.User())
+	full, err := prepared.BindUserVars(text, s.back.Mode, st.Vars, s.vars.User())
 	if err != nil {
 		return s.fail(err)
 	}
@@ -348,5 +347,5 @@ func (s *Session) sqlExecute(snap *target.Snapshot, st *parse.ExecuteStmt, sql [
 }
 
 func (s *Session) sqlDeallocate(st *parse.DeallocateStmt, more bool) error {
-	return s.outcome(s.prepared.Unname(st.Name.Name), more)
+	return s.sendOutcome(s.prepared.DropNamed(st.Name.Name), more)
 }

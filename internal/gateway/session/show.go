@@ -10,18 +10,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// show answers the SHOW statements that are not for one server alone.
+// show handles the SHOW statements that describe the cluster or session rather than one server.
 func (s *Session) show(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
-	if answer.What(st) == "VARIABLES" {
+	if answer.ShowKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
 	}
-	return s.table(more, answer.Show(st, &answer.Facts{
+	return s.sendTextResult(more, answer.LocalShow(st, &answer.ShowContext{
 		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
-		Visible: s.back.Route.Visible, Plans: s.sh.Plans.Len,
+		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: func() []clients.Info {
 			var list []clients.Info
-			for _, c := range s.sh.Clients.List() {
-				if c.User() == s.login.User || !s.bound {
+			for _, c := range s.shared.Clients.List() {
+				if c.User() == s.login.User || !s.restricted {
 					list = append(list, c.Info())
 				}
 			}
@@ -29,7 +29,7 @@ func (s *Session) show(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, mo
 		},
 		Pools: func() map[string]pool.Stats {
 			stats := map[string]pool.Stats{}
-			for server, p := range s.sh.Targets.Pools() {
+			for server, p := range s.shared.Targets.Pools() {
 				stats[server] = p.Stats()
 			}
 			return stats
@@ -37,17 +37,17 @@ func (s *Session) show(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, mo
 	}))
 }
 
-// showVariables answers with one server's variables, but for those that are the gateway's own.
+// showVariables returns one server's variables, overriding those that the gateway defines.
 func (s *Session) showVariables(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
 	p, err := plan.Build(sql, slots, st, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
-	out := s.to.Rows(s.binary, more)
-	sink := &answer.Variables{Sink: out, Version: s.sh.Version, WaitTimeout: s.me.IdleLimit(), MaxPacket: s.sh.Limits.MaxPacket}
+	out := s.resp.Rows(s.binary, more)
+	sink := &answer.ShowVariablesSink{Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
-		return s.fail(s.back.Recovered(err))
+		return s.fail(s.back.HandleError(err))
 	}
 	s.rowCount, s.foundRows = -1, out.Count()
 	return out.Finish(wire.OK{}, more)

@@ -14,64 +14,63 @@ import (
 
 // runInTxn forwards a statement on the transaction's connection to the shard.
 func (s *Session) runInTxn(sh *target.Shard, p *plan.Plan, body, raw []byte) error {
-	if err := s.back.MayRun(sh, p.Writes()); err != nil {
-		return s.fail(s.back.Recovered(err))
+	if err := s.back.CheckShardAllowed(sh, p.Writes()); err != nil {
+		return s.fail(s.back.HandleError(err))
 	}
-	pt, err := s.back.Part(s.back.Waiting(), sh, p.Writes())
+	pt, err := s.back.ShardSession(s.back.WaitContext(), sh, p.Writes())
 	if err != nil {
 		return s.fail(err)
 	}
-	s.back.MayLock(pt, p)
+	s.back.NoteLocking(pt, p)
 	began := time.Now()
 	n, err := s.back.PipelineBegin(pt)
 	if err == nil {
 		err = s.send(pt.Conn, body, raw)
 	}
 	if err == nil {
-		err = s.back.Pipelined(pt, n)
+		err = s.back.ReadPipelined(pt, n)
 	}
 	if err != nil {
-		s.back.Drop(pt) // an answer may still come
-		return s.partLost(pt, p, err)
+		s.back.Drop(pt) // a response may still be outstanding
+		return s.handleTxnConnLost(pt, p, err)
 	}
 	if err = s.forward(pt.Conn, wire.ResponseQuery, false); err != nil {
-		var lost *backend.Lost
+		var lost *backend.ConnLostError
 		if errors.As(err, &lost) {
-			return s.partLost(pt, p, err)
+			return s.handleTxnConnLost(pt, p, err)
 		}
 		s.back.Drop(pt)
 		return err
 	}
-	if s.wrote(p) {
-		s.back.Wrote(pt, s.scanned(p, body, began))
+	if s.wroteInTxn(p) {
+		s.back.RecordWrite(pt, s.lastWriteRecord(p, body, began))
 	}
-	s.back.After(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
+	s.back.AfterStatement(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
 	return nil
 }
 
-// wrote says whether what was just forwarded has written in the transaction: a procedure may have before it failed.
-func (s *Session) wrote(p *plan.Plan) bool {
-	return p.Writes() && (!s.scan.IsErr || s.inSteps && (s.back.Tx.Open() || !s.back.Tx.Autocommit))
+// wroteInTxn reports whether the statement just forwarded wrote in the transaction. A stored procedure may have written before it failed.
+func (s *Session) wroteInTxn(p *plan.Plan) bool {
+	return p.Writes() && (!s.scan.IsErr || s.mayCommitPartly && (s.back.Tx.Open() || !s.back.Tx.Autocommit))
 }
 
-// scanned is the write that was just forwarded.
-func (s *Session) scanned(p *plan.Plan, sql []byte, began time.Time) backend.Written {
+// lastWriteRecord describes the write that was just forwarded.
+func (s *Session) lastWriteRecord(p *plan.Plan, sql []byte, began time.Time) backend.WriteRecord {
 	ok := wire.OK{InsertID: s.scan.InsertID, Affected: s.scan.Affected}
-	return backend.Written{Plan: p, SQL: sql, Began: began, OK: ok, Rows: s.scan.HadResultSet}
+	return backend.WriteRecord{Plan: p, SQL: sql, Began: began, OK: ok, Rows: s.scan.HadResultSet}
 }
 
-// partLost handles a server connection that broke under a plan's statement inside a transaction: nothing of it can be kept. A write that
-// was none's part may have happened. pl is nil for what is no statement.
-func (s *Session) partLost(p *backend.Part, pl *plan.Plan, err error) error {
-	lost, isLost := errors.AsType[*backend.Lost](err)
+// handleTxnConnLost handles the loss of a transaction's server connection by rolling back the whole transaction. An autocommit write on that connection may have been applied. pl is nil for commands that are not statements.
+func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err error) error {
+	lost, isLost := errors.AsType[*backend.ConnLostError](err)
 	if _, my := errors.AsType[*wire.MySQLError](err); my && !isLost {
 		return s.fail(err)
 	}
-	addr, alone := p.Addr(), s.back.CommitsAlone(p, pl)
-	s.back.Lose(p, err)
+	addr, autocommit := p.Addr(), s.back.Autocommits(p, pl)
+	s.back.FailShardSession(p, err)
 	s.back.Rollback()
-	if isLost && lost.Sent && alone && pl != nil && pl.Writes() && !s.back.PartChangedNothing(p, lost.Err) {
-		return s.lostStatement(addr, lost, true)
+	if isLost && lost.Sent && autocommit && pl != nil && pl.Writes() && !s.back.WriteNotAppliedOn(p, lost.Err) {
+		return s.reportConnLost(addr, lost, true)
 	}
 	return s.fail(errcode.New(errcode.TxnRolledBack, "lost the connection to the server at "+addr+": "+err.Error()))
 }
@@ -81,7 +80,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	var err error
 	switch st.Kind {
 	case "BEGIN":
-		err = s.back.Start(st)
+		err = s.back.StartTxn(st)
 	case "COMMIT":
 		err = s.back.Commit()
 	case "ROLLBACK":
@@ -99,7 +98,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	if st.Chain && (st.Kind == "COMMIT" || st.Kind == "ROLLBACK") {
 		s.back.Tx.Chain()
 	}
-	if err := s.done(more); err != nil {
+	if err := s.sendOK(more); err != nil {
 		return err
 	}
 	if st.Release && (st.Kind == "COMMIT" || st.Kind == "ROLLBACK") {
@@ -108,7 +107,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	return nil
 }
 
-// txnFailed answers a transaction statement that failed. An unknown outcome also ends the connection.
+// txnFailed responds to a failed transaction statement. If the outcome is unknown, it also ends the session.
 func (s *Session) txnFailed(err error) error {
 	if ferr := s.fail(err); ferr != nil {
 		return ferr

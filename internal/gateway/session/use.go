@@ -9,25 +9,25 @@ import (
 
 // use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system schema.
 func (s *Session) use(name string) error {
-	sc, err := s.sh.resolve(s.login.User, s.back.Route.Scope.Keyspace, name)
+	sc, err := s.shared.resolve(s.login.User, s.back.Route.Scope.Keyspace, name)
 	if err != nil {
 		return err
 	}
-	s.back.Route.Scope = s.sh.Scopes.Intern(sc)
-	s.publish()
+	s.back.Route.Scope = s.shared.Scopes.Intern(sc)
+	s.publishIdentity()
 	return nil
 }
 
-// Admit says whether a user may log in to a database of the name.
+// Admit returns an error if user may not log in to the named database.
 func (sh *Shared) Admit(user, name string) error {
 	_, err := sh.resolve(user, "", name)
 	return err
 }
 
-// resolve reads the name of a target that the user may use; now is the keyspace that an empty one means.
-func (sh *Shared) resolve(user, now, name string) (route.Scope, error) {
-	sc, err := route.Parse(sh.Targets.Current(), now, name)
-	if err == nil && !route.SystemSchema(sc.Keyspace) && !sh.May(user, sc.Keyspace) {
+// resolve parses a target name and checks that user may access it. An omitted keyspace means currentKeyspace.
+func (sh *Shared) resolve(user, currentKeyspace, name string) (route.Scope, error) {
+	sc, err := route.Parse(sh.Targets.Current(), currentKeyspace, name)
+	if err == nil && !route.SystemSchema(sc.Keyspace) && !sh.CanAccess(user, sc.Keyspace) {
 		err = errcode.New(errcode.KeyspaceDenied, user, sc.Keyspace)
 	}
 	return sc, err
@@ -40,15 +40,15 @@ func (s *Session) useStmt(st *parse.UseStmt, more bool) error {
 	}
 	s.rowCount = 0
 	s.warnings = s.warnings[:0]
-	return s.to.OK(wire.OK{State: schemaState(st.DB)}, more)
+	return s.resp.OK(wire.OK{State: schemaState(st.DB)}, more)
 }
 
-// schemaState is the session state that tells of a new default database.
+// schemaState encodes the session state change for a new default database.
 func schemaState(name string) []byte {
 	return wire.AppendState(nil, wire.StateSchema, wire.AppendLenencString(nil, name))
 }
 
-// comInitDB is USE as a command.
+// comInitDB handles COM_INIT_DB, the protocol equivalent of USE.
 func (s *Session) comInitDB(name string) error {
 	if name == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
@@ -56,5 +56,5 @@ func (s *Session) comInitDB(name string) error {
 	if err := s.use(name); err != nil {
 		return s.fail(err)
 	}
-	return s.to.OK(wire.OK{State: schemaState(name)}, false)
+	return s.resp.OK(wire.OK{State: schemaState(name)}, false)
 }

@@ -12,43 +12,40 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// HandshakeNames turns the charset byte of a client's handshake into the clause of SetNames that has the same effect, ""
-// when it is what pooled connections have anyway. Ids that the family of servers does not know mean its general utf8mb4.
+// HandshakeNames converts the collation ID from a client's handshake into a clause for SetNames. It returns "" if pooled connections already use that collation. An ID that the server flavor does not know means utf8mb4_general_ci.
 func HandshakeNames(id uint8, mariaDB bool) string {
 	const generalUTF8MB4, newestUTF8MB4 = 45, 255
 	if id == generalUTF8MB4 || id == 0 {
 		return ""
 	}
-	family := gtid.MySQL
+	flavor := gtid.MySQL
 	if mariaDB {
-		family = gtid.MariaDB
+		flavor = gtid.MariaDB
 	}
-	c, ok := value.CollationByID(family, uint16(id))
-	if !ok || Readable(c.Charset) != nil {
+	c, ok := value.CollationByID(flavor, uint16(id))
+	if !ok || CheckClientCharset(c.Charset) != nil {
 		return ""
 	}
-	if id == newestUTF8MB4 { // what MySQL 5.7 does not know is the default of those that do
+	if id == newestUTF8MB4 { // unknown to MySQL 5.7, and the default in later versions
 		return "NAMES '" + c.Charset + "'"
 	}
 	return "NAMES '" + c.Charset + "' COLLATE '" + c.Name + "'"
 }
 
-// Readable judges the character set in which a client wants to send, as a name or the SQL text of one; "" is the default. It refuses those in which a part of a letter
-// may be a quotation mark or a backslash: the gateway would take the end of a text for another than its server does. So it does with all that is no
-// name it knows: servers take numbers too, and any spelling of a text.
-func Readable(charset string) error {
+// CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the default. It rejects character sets in which a multibyte character can contain a quote or backslash byte, because the gateway and the server would disagree on where a string ends. It also rejects anything that is not a known name, because servers accept numbers and other spellings of the unsafe names.
+func CheckClientCharset(charset string) error {
 	switch name := strings.ToLower(strings.Trim(charset, "'\"")); name {
 	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7", "cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
 		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman", "swe7", "tis620", "eucjpms", "euckr", "gb2312", "ujis":
 		return nil
 	case "big5", "cp932", "gb18030", "gbk", "sjis", "ucs2", "utf16", "utf16le", "utf32":
-		return &wire.MySQLError{Errno: 1231, State: "42000", Message: "Variable 'character_set_client' can't be set to the value of '" + name + "': the gateway reads utf8mb4, and sets of one byte"}
+		return &wire.MySQLError{Errno: 1231, State: "42000", Message: "Variable 'character_set_client' can't be set to the value of '" + name + "': the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set"}
 	default:
 		return &wire.MySQLError{Errno: 1115, State: "42000", Message: fmt.Sprintf("Unknown character set: '%.64s'", name)}
 	}
 }
 
-// NamesClause is the clause of SetNames that SET NAMES or SET CHARACTER SET means.
+// NamesClause converts SET NAMES or SET CHARACTER SET into a clause for SetNames.
 func NamesClause(st *parse.SetStmt) string {
 	if len(st.Args) == 0 || strings.EqualFold(st.Args[0], "DEFAULT") {
 		return ""
@@ -61,10 +58,8 @@ func NamesClause(st *parse.SetStmt) string {
 	return c
 }
 
-// Constant returns the SQL text of a value that needs no computing: "" for DEFAULT, and a bare word as it is. ok is false
-// for any other expression, and for text with a backslash: connections are brought into their settings under another sql_mode than the
-// session's, where the text may end elsewhere.
-func Constant(e parse.Expr, sql []byte) (text string, ok bool) {
+// ConstantText returns the SQL text of a value that needs no evaluation. DEFAULT yields "", and a bare word is returned unchanged. ok is false for other expressions and for text with a backslash. Settings are applied to connections under a different sql_mode than the session's, where such a string could end at a different position.
+func ConstantText(e parse.Expr, sql []byte) (text string, ok bool) {
 	switch v := e.(type) {
 	case nil, *parse.Default:
 		return "", true
@@ -82,8 +77,7 @@ func Constant(e parse.Expr, sql []byte) (text string, ok bool) {
 	return "", false
 }
 
-// CheckStatementSet refuses values in SET STATEMENT that are no constants: MariaDB 10.11 crashes when it prepares some of
-// those. Other statements pass.
+// CheckStatementSet rejects non-constant values in SET STATEMENT, because MariaDB 10.11 crashes when it prepares some of them. It accepts all other statements.
 func CheckStatementSet(stmt parse.Statement) error {
 	st, ok := stmt.(*parse.SetStmt)
 	if !ok || st.Special != "STATEMENT" {
@@ -109,8 +103,8 @@ func CheckStatementSet(stmt parse.Statement) error {
 	return nil
 }
 
-// Bool reads the value of a variable that is on or off, as servers do.
-func Bool(name, v string) (bool, error) {
+// ParseBool parses the value of a boolean system variable as MySQL does.
+func ParseBool(name, v string) (bool, error) {
 	switch strings.ToUpper(strings.Trim(v, "'\"")) {
 	case "1", "ON", "TRUE", "":
 		return true, nil
@@ -120,8 +114,8 @@ func Bool(name, v string) (bool, error) {
 	return false, &wire.MySQLError{Errno: 1231, State: "42000", Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, v)}
 }
 
-// Lexical returns the mode with what a value of @@sql_mode says of how text is read.
-func Lexical(mode parse.Mode, sqlMode string) parse.Mode {
+// ApplySQLMode returns mode with the parser flags set from a value of @@sql_mode.
+func ApplySQLMode(mode parse.Mode, sqlMode string) parse.Mode {
 	words := strings.Split(strings.ToUpper(sqlMode), ",")
 	has := func(m string) bool { return slices.Contains(words, m) }
 	mode.ANSIQuotes = has("ANSI_QUOTES")
@@ -132,8 +126,8 @@ func Lexical(mode parse.Mode, sqlMode string) parse.Mode {
 	return mode
 }
 
-// SetTransaction changes the variables as SET SESSION TRANSACTION with the characteristics does.
-func (v *Vars) SetTransaction(characteristics []string, mariaDB bool) {
+// SetTransaction applies the characteristics of SET SESSION TRANSACTION to the variables.
+func (v *SystemVars) SetTransaction(characteristics []string, mariaDB bool) {
 	prefix := "transaction_"
 	if mariaDB {
 		prefix = "tx_"

@@ -1,8 +1,3 @@
-// Package settings keeps a session's variables as they differ from those of a new connection to a server, writes the one
-// SET statement that brings a connection into that state, and interns such states, so that sessions with equal variables
-// share connections.
-//
-// It does not judge values (a server does), runs nothing, and holds no connections (package pool does).
 package settings
 
 import (
@@ -13,21 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// Vars is the session's variables as they differ from those of a new connection. The zero value is those of a new one.
-// Copies share nothing that changes.
-type Vars struct {
-	names string // the rest of SET NAMES or CHARACTER SET, with that word; "" for the connection's default
-	list  []variable
+// SystemVars holds the session's system variables that differ from the defaults of a new connection. The zero value has no differences. Changing a copy does not affect the original.
+type SystemVars struct {
+	names string // the NAMES or CHARACTER SET clause; "" for the default
+	list  []systemVar
 }
 
-type variable struct {
+type systemVar struct {
 	name  string // lower case
 	value string // SQL text
 }
 
-// Set changes one variable, by its lower-case name, to an SQL text; an empty one takes it back to the default.
-func (v *Vars) Set(name, value string) {
-	i := slices.IndexFunc(v.list, func(s variable) bool { return s.name == name })
+// Set sets the variable with the given lower-case name to a SQL value. An empty value restores the default.
+func (v *SystemVars) Set(name, value string) {
+	i := slices.IndexFunc(v.list, func(s systemVar) bool { return s.name == name })
 	switch {
 	case i >= 0 && value == "":
 		v.list = slices.Delete(slices.Clone(v.list), i, i+1)
@@ -35,20 +29,19 @@ func (v *Vars) Set(name, value string) {
 		v.list = slices.Clone(v.list)
 		v.list[i].value = value
 	case value != "":
-		v.list = append(slices.Clone(v.list), variable{name, value})
-		slices.SortFunc(v.list, func(a, b variable) int { return strings.Compare(a.name, b.name) })
+		v.list = append(slices.Clone(v.list), systemVar{name, value})
+		slices.SortFunc(v.list, func(a, b systemVar) int { return strings.Compare(a.name, b.name) })
 	}
 }
 
-// SetNames changes all character set variables at once, to what SET with the clause (NAMES 'x' or CHARACTER SET 'x') makes of
-// them; an empty one takes them back to the default.
-func (v *Vars) SetNames(clause string) {
+// SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An empty clause restores the default.
+func (v *SystemVars) SetNames(clause string) {
 	v.names = clause
-	v.list = slices.DeleteFunc(slices.Clone(v.list), func(s variable) bool { return ofNames(s.name) })
+	v.list = slices.DeleteFunc(slices.Clone(v.list), func(s systemVar) bool { return isSetByNames(s.name) })
 }
 
-// Value returns the text that a variable was set to, "" if it has its default.
-func (v *Vars) Value(name string) string {
+// Value returns a variable's SQL value, or "" if it has its default.
+func (v *SystemVars) Value(name string) string {
 	for _, s := range v.list {
 		if s.name == name {
 			return s.value
@@ -57,11 +50,11 @@ func (v *Vars) Value(name string) string {
 	return ""
 }
 
-// baseNames is what every pooled connection has after login.
+// baseNames is the character set of every pooled connection after login.
 const baseNames = "NAMES utf8mb4 COLLATE utf8mb4_general_ci"
 
-// SQL is the one SET statement that brings a fresh connection into this state.
-func (v *Vars) SQL() string {
+// SQL returns the SET statement that applies these variables to a new connection.
+func (v *SystemVars) SQL() string {
 	var b strings.Builder
 	b.WriteString("SET ")
 	if v.names == "" {
@@ -78,21 +71,21 @@ func (v *Vars) SQL() string {
 	return b.String()
 }
 
-// ChangeSQL is the SET statement that brings a connection from this state into the next one.
-func (v *Vars) ChangeSQL(next *Vars) string {
+// ChangeSQL returns the SET statement that changes a connection from v to next.
+func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 	var b strings.Builder
 	b.WriteString(next.SQL())
 	for _, s := range v.list {
-		gone := !slices.ContainsFunc(next.list, func(o variable) bool { return o.name == s.name })
-		if gone && !ofNames(s.name) {
+		gone := !slices.ContainsFunc(next.list, func(o systemVar) bool { return o.name == s.name })
+		if gone && !isSetByNames(s.name) {
 			b.WriteString(", SESSION " + s.name + " = DEFAULT")
 		}
 	}
 	return b.String()
 }
 
-// ofNames tells the variables that SET NAMES changes.
-func ofNames(name string) bool {
+// isSetByNames reports whether SET NAMES changes the variable.
+func isSetByNames(name string) bool {
 	switch name {
 	case "character_set_client", "character_set_results", "character_set_connection", "collation_connection":
 		return true
@@ -100,20 +93,20 @@ func ofNames(name string) bool {
 	return false
 }
 
-// maxSettings bounds the table of settings; past it the table starts anew, which only costs resets of connections.
+// maxSettings limits the intern table. A full table is cleared, which only causes additional connection resets.
 const maxSettings = 10_000
 
-// Table interns settings, so that sessions with equal variables share connections. Safe for concurrent use.
-type Table struct {
+// SettingsTable interns settings, so that sessions with equal variables can share connections. It is safe for concurrent use.
+type SettingsTable struct {
 	mu sync.Mutex
 	m  map[string]*pool.Settings
 }
 
-// NewTable makes an empty table.
-func NewTable() *Table { return &Table{m: map[string]*pool.Settings{}} }
+// NewSettingsTable creates an empty table.
+func NewSettingsTable() *SettingsTable { return &SettingsTable{m: map[string]*pool.Settings{}} }
 
-// Intern returns the settings of a connection that has the variables, nil for those of a new one.
-func (t *Table) Intern(v *Vars) *pool.Settings {
+// Intern returns the canonical pool settings for v, or nil if v has only defaults.
+func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
 	if (v.names == "" || v.names == baseNames) && len(v.list) == 0 {
 		return nil
 	}

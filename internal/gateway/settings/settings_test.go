@@ -6,30 +6,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-func TestVars(t *testing.T) {
-	var v Vars
-	table := NewTable()
+func TestSystemVars(t *testing.T) {
+	var v SystemVars
+	table := NewSettingsTable()
 	if table.Intern(&v) != nil {
-		t.Error("no settings are not nil")
+		t.Error("default settings must intern to nil")
 	}
 	v.Set("time_zone", "'+01:00'")
 	v.Set("autocommit", "0")
-	was := v
+	before := v
 	if got, want := v.SQL(), "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = '+01:00'"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	a := table.Intern(&v)
-	w := Vars{}
+	w := SystemVars{}
 	w.Set("autocommit", "0")
 	w.Set("time_zone", "'+01:00'")
 	if table.Intern(&w) != a {
-		t.Error("equal settings are not the same")
+		t.Error("equal settings have different pointers")
 	}
 	v.Set("time_zone", "")
-	if was.Value("time_zone") != "'+01:00'" {
+	if before.Value("time_zone") != "'+01:00'" {
 		t.Error("a copy changes with its original")
 	}
-	if got, want := was.ChangeSQL(&v), "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = DEFAULT"; got != want {
+	if got, want := before.ChangeSQL(&v), "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = DEFAULT"; got != want {
 		t.Errorf("the change is %s, want %s", got, want)
 	}
 	v.Set("character_set_results", "NULL")
@@ -40,12 +40,12 @@ func TestVars(t *testing.T) {
 	v.Set("autocommit", "")
 	v.SetNames("")
 	if table.Intern(&v) != nil {
-		t.Error("settings that were all taken back are not nil")
+		t.Error("settings restored to their defaults must intern to nil")
 	}
 }
 
-// set parses a SET statement.
-func set(t *testing.T, sql string) *parse.SetStmt {
+// parseSet parses a SET statement.
+func parseSet(t *testing.T, sql string) *parse.SetStmt {
 	t.Helper()
 	stmt, err := parse.Parse([]byte(sql), parse.Mode{})
 	if err != nil {
@@ -69,13 +69,13 @@ func TestHandshakeNames(t *testing.T) {
 	}
 }
 
-// What a server would take for a character set that the gateway misreads is refused however it is written.
-func TestReadable(t *testing.T) {
+// A character set that the gateway cannot parse safely is rejected in every spelling that a server would accept.
+func TestCheckClientCharset(t *testing.T) {
 	for charset, ok := range map[string]bool{
 		"": true, "DEFAULT": true, "utf8mb4": true, "'UTF8MB4'": true, `"latin1"`: true, "binary": true, "'binary'": true, "gb2312": true,
 		"gbk": false, "'GBK'": false, "`gbk`": false, "28": false, "0x67626b": false, "x'67626b'": false, `'g\bk'`: false, "'g' 'bk'": false, "_utf8'gbk'": false, "NULL": false,
 	} {
-		if err := Readable(charset); (err == nil) != ok {
+		if err := CheckClientCharset(charset); (err == nil) != ok {
 			t.Errorf("%s: %v", charset, err)
 		}
 	}
@@ -89,18 +89,18 @@ func TestNamesClause(t *testing.T) {
 		`SET NAMES utf8mb4 COLLATE 'x\\'`: "NAMES 'utf8mb4' COLLATE 'x'",
 		"SET CHARACTER SET utf8mb4":       "CHARACTER SET 'utf8mb4'",
 	} {
-		if got := NamesClause(set(t, sql)); got != want {
+		if got := NamesClause(parseSet(t, sql)); got != want {
 			t.Errorf("%s: %q, want %q", sql, got, want)
 		}
 	}
 }
 
-func TestConstant(t *testing.T) {
+func TestConstantText(t *testing.T) {
 	for value, want := range map[string]string{
 		"1": "1", "-5": "-5", "'x'": "'x'", "ON": "ON", "utf8mb4": "utf8mb4", "DEFAULT": "", "1 + 1": "no", "CONCAT('a', 'b')": "no", "@a": "no", `'x\\'`: "no", "`x\\`": "no",
 	} {
 		sql := "SET x = " + value
-		got, ok := Constant(set(t, sql).Items[0].Value, []byte(sql))
+		got, ok := ConstantText(parseSet(t, sql).Items[0].Value, []byte(sql))
 		if !ok {
 			got = "no"
 		}
@@ -128,32 +128,32 @@ func TestCheckStatementSet(t *testing.T) {
 	}
 }
 
-func TestBool(t *testing.T) {
+func TestParseBool(t *testing.T) {
 	for v, want := range map[string]bool{"1": true, "on": true, "'ON'": true, "TRUE": true, "": true, "0": false, "\"off\"": false, "False": false} {
-		if got, err := Bool("autocommit", v); got != want || err != nil {
+		if got, err := ParseBool("autocommit", v); got != want || err != nil {
 			t.Errorf("%s: %v, %v", v, got, err)
 		}
 	}
-	if _, err := Bool("autocommit", "2"); err == nil {
-		t.Error("2 is neither on nor off")
+	if _, err := ParseBool("autocommit", "2"); err == nil {
+		t.Error("2 was accepted as a boolean")
 	}
 }
 
-func TestLexical(t *testing.T) {
+func TestApplySQLMode(t *testing.T) {
 	before := parse.Mode{MariaDB: true, Version: 101119, IgnoreSpace: true}
 	want := parse.Mode{MariaDB: true, Version: 101119, ANSIQuotes: true, NoBackslashEscapes: true}
-	if got := Lexical(before, "STRICT_TRANS_TABLES,ansi_quotes,NO_BACKSLASH_ESCAPES"); got != want {
+	if got := ApplySQLMode(before, "STRICT_TRANS_TABLES,ansi_quotes,NO_BACKSLASH_ESCAPES"); got != want {
 		t.Errorf("%+v, want %+v", got, want)
 	}
 }
 
 func TestSetTransaction(t *testing.T) {
-	var v Vars
+	var v SystemVars
 	v.SetTransaction([]string{"ISOLATION LEVEL READ COMMITTED", "READ ONLY"}, true)
 	if v.Value("tx_isolation") != "'READ-COMMITTED'" || v.Value("tx_read_only") != "1" {
 		t.Errorf("%s", v.SQL())
 	}
-	v = Vars{}
+	v = SystemVars{}
 	v.SetTransaction([]string{"READ WRITE", "ISOLATION LEVEL SERIALIZABLE"}, false)
 	if v.Value("transaction_isolation") != "'SERIALIZABLE'" || v.Value("transaction_read_only") != "0" {
 		t.Errorf("%s", v.SQL())

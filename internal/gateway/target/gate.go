@@ -5,51 +5,51 @@ import (
 	"sync/atomic"
 )
 
-// gate is where statements wait for a primary that is not open yet. One of them looks often whether it is, and the others
-// are woken as soon as anybody has found it open.
-type gate struct {
-	waiting atomic.Int64
-	passed  atomic.Bool // it was found open once
-	mu      sync.Mutex
-	looking bool          // one of those who wait looks often
-	opened  chan struct{} // closed and replaced when it was found open
+// writableSignal coordinates the statements that wait for a new primary to become writable. One of them, the prober, retries frequently. The others are woken as soon as any statement finds the primary writable.
+type writableSignal struct {
+	waiting      atomic.Int64
+	seenWritable atomic.Bool // the primary has been found writable
+	mu           sync.Mutex
+	hasProber    bool          // one waiter is the prober
+	notify       chan struct{} // closed and replaced when the primary is found writable
 }
 
-func newGate() *gate { return &gate{opened: make(chan struct{})} }
+func newWritableSignal() *writableSignal { return &writableSignal{notify: make(chan struct{})} }
 
-// open wakes those who wait.
-func (g *gate) open() {
-	g.passed.Store(true)
+// markWritable records that the primary is writable and wakes all waiters.
+func (g *writableSignal) markWritable() {
+	g.seenWritable.Store(true)
 	if g.waiting.Load() == 0 {
 		return
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	close(g.opened)
-	g.opened = make(chan struct{})
+	close(g.notify)
+	g.notify = make(chan struct{})
 }
 
-// Opening says whether this gateway has not found the primary open in its reign yet.
-func (e *Endpoint) Opening() bool { return e.gate != nil && !e.gate.passed.Load() }
+// AwaitingWritable reports whether this gateway has not yet found the primary writable in its current term.
+func (e *Endpoint) AwaitingWritable() bool {
+	return e.writable != nil && !e.writable.seenWritable.Load()
+}
 
-// AwaitOpen lets a statement wait for the primary to open, until it calls leave. The channel is closed when Get has found the server
-// open. looks says that it is on this one to try again soon; the others need not. For servers that are no primaries the channel is nil.
-func (e *Endpoint) AwaitOpen() (opened <-chan struct{}, looks bool, leave func()) {
-	g := e.gate
+// WatchWritable registers a statement as waiting for the primary to become writable, until it calls done. The channel is closed when Get finds the server writable. If isProber is true, this caller must retry soon on behalf of the others. The channel is nil for servers that are not primaries.
+func (e *Endpoint) WatchWritable() (writable <-chan struct{}, isProber bool, done func()) {
+	g := e.writable
 	if g == nil {
 		return nil, false, func() {}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.waiting.Add(1)
-	looks = !g.looking
-	g.looking = true
-	return g.opened, looks, func() {
+	isProber = !g.hasProber
+	g.hasProber = true
+	return g.notify, isProber, func() {
 		g.waiting.Add(-1)
-		if looks {
+		if isProber {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			g.looking = false
+			g.hasProber = false
 		}
 	}
 }

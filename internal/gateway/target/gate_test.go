@@ -11,36 +11,36 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// One of those who wait looks, and who finds the primary open wakes all that wait by then, and nobody who comes later.
-func TestGate(t *testing.T) {
-	e := &Endpoint{gate: newGate()}
-	e.gate.open() // nobody waits
-	first, looks, leaveFirst := e.AwaitOpen()
-	second, also, leaveSecond := e.AwaitOpen()
-	if !looks || also {
-		t.Errorf("the first one looks: %v, the second one too: %v", looks, also)
+// Exactly one waiter is the prober. Finding the primary writable wakes all current waiters, but not later ones.
+func TestWritableSignal(t *testing.T) {
+	e := &Endpoint{writable: newWritableSignal()}
+	e.writable.markWritable() // no waiters yet
+	first, isProber, leaveFirst := e.WatchWritable()
+	second, secondIsProber, leaveSecond := e.WatchWritable()
+	if !isProber || secondIsProber {
+		t.Errorf("first is prober: %v, second is prober: %v", isProber, secondIsProber)
 	}
 	if isClosed(first) || isClosed(second) {
-		t.Fatal("woken, and nobody has found it open")
+		t.Fatal("woken before the primary was found writable")
 	}
-	e.gate.open()
+	e.writable.markWritable()
 	if !isClosed(first) || !isClosed(second) {
 		t.Error("not woken")
 	}
 	leaveSecond()
-	third, looks, leaveThird := e.AwaitOpen()
-	if looks || isClosed(third) {
-		t.Errorf("the third one looks: %v, is woken: %v", looks, isClosed(third))
+	third, isProber, leaveThird := e.WatchWritable()
+	if isProber || isClosed(third) {
+		t.Errorf("third is prober: %v, woken: %v", isProber, isClosed(third))
 	}
 	leaveFirst()
 	leaveThird()
-	if _, looks, leave := e.AwaitOpen(); !looks {
-		t.Error("nobody looks")
+	if _, isProber, leave := e.WatchWritable(); !isProber {
+		t.Error("the only waiter is not the prober")
 	} else {
 		leave()
 	}
-	if opened, looks, leave := (&Endpoint{}).AwaitOpen(); opened != nil || looks {
-		t.Error("a server that is no primary is waited for")
+	if opened, isProber, leave := (&Endpoint{}).WatchWritable(); opened != nil || isProber {
+		t.Error("a non-primary endpoint returned a wait channel")
 	} else {
 		leave()
 	}

@@ -1,7 +1,6 @@
-// Package target answers who serves a shard: it follows the topology and publishes immutable snapshots of it, in which
-// a keyspace id finds its shard by binary search and a shard names the pool of its primary.
+// Package discovery tracks which servers serve each shard. It watches the topology and publishes immutable snapshots. A snapshot maps a keyspace ID to its shard by binary search, and a shard to the connection pools of its primary and replicas.
 //
-// It does not choose between replicas by load, hold statements or talk to servers.
+// Package route selects among replicas and buffers statements.
 package target
 
 import (
@@ -19,8 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Endpoint is one server that statements can be sent to. Endpoints live as long as their address stays the same, so
-// that snapshots share their pools.
+// Endpoint is a server that statements can be sent to. Its pool is shared between snapshots as long as its address stays the same.
 type Endpoint struct {
 	Alias  string
 	Addr   string // host:port
@@ -28,117 +26,118 @@ type Endpoint struct {
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 
-	// term is the reign of a primary, newest the newest of its shard, gate that of the reign; nil for others.
-	term   uint64
-	newest *atomic.Uint64
-	gate   *gate
+	// The following fields are set only for primaries. term is the primary's term, latestTerm is the newest term seen for its shard, and writable is the signal for this term.
+	term       uint64
+	latestTerm *atomic.Uint64
+	writable   *writableSignal
 }
 
-// ErrSuperseded says that the server was its shard's primary in a term that is over.
+// ErrSuperseded means that the server was its shard's primary in a term that has ended.
 var ErrSuperseded = errors.New("the shard has a newer primary")
 
-// ErrClosedToWrites says that a server that should be a primary takes no writes: it is fenced, or not opened yet.
-var ErrClosedToWrites = errors.New("the server is closed to writes, so it does not reign, or not yet")
+// ErrNotWritable means that the recorded primary is read-only: it is fenced, or its promotion is not complete.
+var ErrNotWritable = errors.New("the server is read-only, so it is no longer or not yet the primary")
 
-// Get is the pool's Get. A primary gives no connection while it is closed to writes (ErrClosedToWrites): it may have been fenced, and
-// another reign, without this gateway having heard of it, and what is read there may be old. A primary of a term older than the newest that this gateway has seen gives no connection: it fails
-// with ErrSuperseded, however old the snapshot is that the endpoint is from. Those that it gave before are cut by then.
+// Get returns a connection from the pool. For a primary it makes two checks.
+//
+// It fails with ErrNotWritable while the server is read-only. The server may have been fenced and replaced without this gateway knowing, so even reads could be stale.
+//
+// It fails with ErrSuperseded if the gateway has seen a newer term, regardless of which snapshot e came from. Connections returned earlier are invalidated when that term is seen.
 func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Settings) (*pool.Conn, error) {
-	if err := e.superseded(); err != nil {
+	if err := e.checkTerm(); err != nil {
 		return nil, err
 	}
 	c, err := e.Pool.Get(ctx, class, settings)
 	if err != nil {
 		return nil, err
 	}
-	// Looked at again: a connection from before the newer term became known was cut, and one from after it is refused here.
-	if err := e.superseded(); err != nil {
+	// Check again. A connection obtained before the new term was seen gets invalidated, and one obtained afterwards is rejected here.
+	if err := e.checkTerm(); err != nil {
 		c.Release()
 		return nil, err
 	}
-	if e.newest == nil {
+	if e.latestTerm == nil {
 		return c, nil
 	}
-	open, err := c.Writable(ctx)
-	if err == nil && !open {
-		err = fmt.Errorf("%s: %w", e.Alias, ErrClosedToWrites)
+	writable, err := c.Writable(ctx)
+	if err == nil && !writable {
+		err = fmt.Errorf("%s: %w", e.Alias, ErrNotWritable)
 	}
 	if err != nil {
 		c.Release()
 		return nil, err
 	}
-	e.gate.open()
+	e.writable.markWritable()
 	return c, nil
 }
 
-func (e *Endpoint) superseded() error {
-	if e.newest == nil || e.newest.Load() <= e.term {
+func (e *Endpoint) checkTerm() error {
+	if e.latestTerm == nil || e.latestTerm.Load() <= e.term {
 		return nil
 	}
-	return fmt.Errorf("%s reigned in term %d: %w", e.Alias, e.term, ErrSuperseded)
+	return fmt.Errorf("%s was primary in term %d: %w", e.Alias, e.term, ErrSuperseded)
 }
 
-// Shard is one shard as it stood in a snapshot.
+// Shard is the state of one shard in a snapshot.
 type Shard struct {
 	Keyspace *Keyspace
 	Name     string
 	Range    vindex.KeyRange
 	Term     uint64
-	Serving  bool // for the statements that the snapshot is for
+	Serving  bool // for the snapshot's tablet type
 	record   *topov1.Shard
-	Primary  *Endpoint   // nil when nobody reigns
-	Replicas []*Endpoint // those of type replica, then rdonly; sorted by alias
-	before   *handedOver // how the reign before this one ended; nil if nobody knows
+	Primary  *Endpoint       // nil if the shard has no primary
+	Replicas []*Endpoint     // replica and rdonly tablets, sorted by alias
+	demoted  *demotedPrimary // how the previous term ended; nil if unknown
 }
 
-// handedOver is a server that has handed its reign over, and the sessions there of which it is known that they were idle in the end.
-type handedOver struct {
+// demotedPrimary is the old primary of a planned reparent, with the IDs of the sessions known to be idle at its demotion.
+type demotedPrimary struct {
 	server *pool.Pool
 	idle   []uint32
 }
 
-// LeftIdle says whether a connection is one of the reign just before this one that was idle when its server already was read-only, as the
-// record of this reign says: what was sent on it, and not answered before the server ended it, has changed nothing.
-func (s *Shard) LeftIdle(c *pool.Conn) bool {
-	return s.before != nil && s.before.server == c.Pool() && slices.Contains(s.before.idle, c.ConnectionID())
+// WasIdleAtDemotion reports whether c belongs to the previous term's primary and, according to the shard record, was idle after that server became read-only. If so, a statement sent on c that got no response before the server closed it had no effect.
+func (s *Shard) WasIdleAtDemotion(c *pool.Conn) bool {
+	return s.demoted != nil && s.demoted.server == c.Pool() && slices.Contains(s.demoted.idle, c.ConnectionID())
 }
 
-// Keyspace is one keyspace as it stood in a snapshot.
+// Keyspace is the state of one keyspace in a snapshot.
 type Keyspace struct {
-	Name   string
-	DBName string   // the database on the servers
-	Shards []*Shard // the serving ones, sorted by range
-	idle   []*Shard // the others
-	reads  string   // the type of tablet, if it is for statements that only read
-	routed uint64   // counts the changes of routing rules before it
+	Name         string
+	DBName       string   // the database on the servers
+	Shards       []*Shard // serving shards, sorted by key range
+	nonServing   []*Shard // all other shards
+	tabletType   string   // set in a view for replica or rdonly traffic
+	rulesVersion uint64   // number of routing rule changes so far
 }
 
-// Snapshot is the topology at a moment. Immutable.
+// Snapshot is an immutable view of the topology.
 type Snapshot struct {
 	Version   uint64
 	Keyspaces map[string]*Keyspace
 	VSchema   *vschema.Cluster
-	// Layout grows when other shards serve than before, or tables are routed otherwise: a plan that was made before is of no use then.
+	// Layout is incremented when the set of serving shards or the routing rules change. Plans built for an earlier layout are invalid.
 	Layout uint64
-	// Problems are what is wrong with vschemas; the keyspaces concerned are usable as far as they can be.
+	// Problems lists vschema errors. The affected keyspaces remain usable where possible.
 	Problems []error
-	// ServerVersion and Flavor are those of the newest primary, for what the gateway announces. Empty when none is known.
+	// ServerVersion and Flavor come from the primary with the highest version, and are announced to clients. They are empty if no primary is known.
 	ServerVersion, Flavor string
-	// Own says that this is a server which Pelorus runs. One that was adopted may be there only to be moved away from.
-	Own bool
+	// Managed is true if that primary is run by Pelorus. Such servers take precedence, because an adopted server may only be a migration source.
+	Managed bool
 
-	reads map[string]*Snapshot // see For
+	byTabletType map[string]*Snapshot // see For
 }
 
-// For returns what the snapshot is for statements that go to tablets of a type: while rows are moved to other shards these may answer them before they are written to.
+// For returns the view of the snapshot for a tablet type. During a migration, read traffic can be switched to the target shards before writes.
 func (s *Snapshot) For(tabletType string) *Snapshot {
-	if r := s.reads[tabletType]; r != nil {
+	if r := s.byTabletType[tabletType]; r != nil {
 		return r
 	}
 	return s
 }
 
-// Names returns the keyspaces' names in order.
+// Names returns the sorted keyspace names.
 func (s *Snapshot) Names() []string {
 	names := make([]string, 0, len(s.Keyspaces))
 	for n := range s.Keyspaces {
@@ -169,7 +168,7 @@ func (k *Keyspace) Find(id []byte) *Shard {
 	return sh
 }
 
-// Shard returns the serving shard of the name, or nil.
+// Shard returns the serving shard with the given name, or nil.
 func (k *Keyspace) Shard(name string) *Shard {
 	for _, s := range k.Shards {
 		if s.Name == name {
@@ -179,12 +178,12 @@ func (k *Keyspace) Shard(name string) *Shard {
 	return nil
 }
 
-// Known returns the shard of the name whether it serves or not, or nil.
-func (k *Keyspace) Known(name string) *Shard {
+// LookupShard returns the shard with the given name, serving or not, or nil.
+func (k *Keyspace) LookupShard(name string) *Shard {
 	if sh := k.Shard(name); sh != nil {
 		return sh
 	}
-	for _, s := range k.idle {
+	for _, s := range k.nonServing {
 		if s.Name == name {
 			return s
 		}
@@ -192,12 +191,12 @@ func (k *Keyspace) Known(name string) *Shard {
 	return nil
 }
 
-// Replaced says whether a shard serves no more, and others have its rows.
+// Replaced reports whether sh is no longer serving and other shards serve its key range.
 func (k *Keyspace) Replaced(sh *Shard) bool {
 	return k.Shard(sh.Name) == nil && slices.ContainsFunc(k.Shards, func(s *Shard) bool { return s.Range.Intersects(sh.Range) })
 }
 
-// sameShards says whether the same shards serve, and tables are routed in the same way.
+// sameShards reports whether k and o have the same serving shards and routing rules.
 func (k *Keyspace) sameShards(o *Keyspace) bool {
-	return o != nil && k.routed == o.routed && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool { return a.Name == b.Name })
+	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool { return a.Name == b.Name })
 }

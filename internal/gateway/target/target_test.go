@@ -24,16 +24,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func ptr[T any](v T) *T { return &v }
 
-// world is a topology with a Watcher on it.
-type world struct {
+// fixture is an in-memory topology with a Watcher.
+type fixture struct {
 	t   *testing.T
 	top *topo.Topo
 	w   *Watcher
 	log *logBuffer
 
-	mu    sync.Mutex
-	made  []string // addresses for which pools were made, in order
-	pools []*pool.Pool
+	mu      sync.Mutex
+	created []string // addresses of the pools created, in order
+	pools   []*pool.Pool
 }
 
 // logBuffer is a log that tests can read while it is written.
@@ -54,17 +54,17 @@ func (l *logBuffer) has(s string) bool {
 	return strings.Contains(l.b.String(), s)
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	store := mem.New()
-	x := &world{t: t, top: topo.New(store), log: &logBuffer{}}
+	x := &fixture{t: t, top: topo.New(store), log: &logBuffer{}}
 	x.w = NewWatcher(x.top, Config{
 		Log: slog.New(slog.NewTextHandler(x.log, nil)),
 		NewPool: func(addr, _, db string) *pool.Pool {
 			p := pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
 			x.mu.Lock()
 			defer x.mu.Unlock()
-			x.made, x.pools = append(x.made, addr+"/"+db), append(x.pools, p)
+			x.created, x.pools = append(x.created, addr+"/"+db), append(x.pools, p)
 			return p
 		},
 	})
@@ -82,15 +82,15 @@ func newWorld(t *testing.T) *world {
 	return x
 }
 
-func (x *world) must(err error) {
+func (x *fixture) must(err error) {
 	x.t.Helper()
 	if err != nil {
 		x.t.Fatal(err)
 	}
 }
 
-// await waits for a snapshot of which ok is true.
-func (x *world) await(what string, ok func(*Snapshot) bool) *Snapshot {
+// await waits for a snapshot that satisfies ok.
+func (x *fixture) await(what string, ok func(*Snapshot) bool) *Snapshot {
 	x.t.Helper()
 	deadline := time.After(10 * time.Second)
 	for {
@@ -106,7 +106,7 @@ func (x *world) await(what string, ok func(*Snapshot) bool) *Snapshot {
 	}
 }
 
-func (x *world) keyspace(name string, shards ...string) {
+func (x *fixture) keyspace(name string, shards ...string) {
 	x.t.Helper()
 	x.must(x.top.CreateKeyspace(x.t.Context(), &topov1.Keyspace{Name: ptr(name)}))
 	for _, sh := range shards {
@@ -114,7 +114,7 @@ func (x *world) keyspace(name string, shards ...string) {
 	}
 }
 
-func (x *world) tablet(uid uint32, ks, shard string, typ topov1.TabletType, port uint32) string {
+func (x *fixture) tablet(uid uint32, ks, shard string, typ topov1.TabletType, port uint32) string {
 	x.t.Helper()
 	alias := topo.Alias("zone1", uid)
 	x.must(x.top.CreateTablet(x.t.Context(), &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks), Shard: ptr(shard),
@@ -122,8 +122,8 @@ func (x *world) tablet(uid uint32, ks, shard string, typ topov1.TabletType, port
 	return alias
 }
 
-// reign sets a shard's primary and term without asking whether that may be.
-func (x *world) reign(ks, shard, alias string, term uint64) {
+// setPrimary sets a shard's primary and term without validation.
+func (x *fixture) setPrimary(ks, shard, alias string, term uint64) {
 	x.t.Helper()
 	x.must(x.top.UpdateShard(x.t.Context(), ks, shard, func(s *topov1.Shard) error {
 		s.Primary, s.Term = ptr(alias), ptr(term)
@@ -155,13 +155,13 @@ const (
 )
 
 func TestPrimaryMoves(t *testing.T) {
-	x := newWorld(t)
+	x := newFixture(t)
 	x.keyspace("k", "-80", "80-")
 	a := x.tablet(1, "k", "-80", typePrimary, 1001)
 	b := x.tablet(2, "k", "-80", typeReplica, 1002)
 	x.tablet(3, "k", "-80", typeRdonly, 1003)
 	x.tablet(4, "k", "-80", typeSpare, 1004)
-	x.reign("k", "-80", a, 2)
+	x.setPrimary("k", "-80", a, 2)
 	s := x.await("first primary", func(s *Snapshot) bool {
 		return primary(s, "k", "-80") == a && len(s.Keyspaces["k"].Shard("-80").Replicas) == 2
 	})
@@ -173,7 +173,7 @@ func TestPrimaryMoves(t *testing.T) {
 		t.Errorf("version %q of %q", s.ServerVersion, s.Flavor)
 	}
 	oldPool, newPool := sh.Primary.Pool, sh.Replicas[0].Pool
-	x.reign("k", "-80", b, 3)
+	x.setPrimary("k", "-80", b, 3)
 	s = x.await("second primary", func(s *Snapshot) bool { return primary(s, "k", "-80") == b })
 	sh = s.Keyspaces["k"].Shard("-80")
 	if sh.Term != 3 || sh.Primary.Pool != newPool {
@@ -183,53 +183,52 @@ func TestPrimaryMoves(t *testing.T) {
 		t.Error("the new primary can't be used")
 	}
 	if usable(oldPool) {
-		t.Error("the pool of a primary whose record is neither primary's nor replica's stays open")
+		t.Error("the old primary's pool is still open although the tablet is not a replica")
 	}
 	if s.Keyspaces["k"].Shard("80-").Primary != nil {
 		t.Error("a shard without primary has one")
 	}
 }
 
-// reigned is a shard of two tablets, of which a reigns in term 2.
-func reigned(t *testing.T) (x *world, a, b string, sh *Shard) {
+// newShardWithPrimary creates a shard with tablets a and b, where a is primary in term 2.
+func newShardWithPrimary(t *testing.T) (x *fixture, a, b string, sh *Shard) {
 	t.Helper()
-	x = newWorld(t)
+	x = newFixture(t)
 	x.keyspace("k", "-")
 	a = x.tablet(1, "k", "-", typeReplica, 1001)
 	b = x.tablet(2, "k", "-", typeReplica, 1002)
-	x.reign("k", "-", a, 2)
+	x.setPrimary("k", "-", a, 2)
 	return x, a, b, x.await("term 2", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-")
 }
 
-// TestOlderTermIsNotServed: whoever still has a snapshot of an older term gets no connection to its primary, whose server may
-// not know that its reign is over.
+// TestOlderTermIsNotServed checks that a snapshot from an older term returns no connection to its primary, which may not know that its term has ended.
 func TestOlderTermIsNotServed(t *testing.T) {
-	x, _, b, sh := reigned(t)
+	x, _, b, sh := newShardWithPrimary(t)
 	old := sh.Primary
 	if _, err := old.Get(t.Context(), 0, nil); err == nil || errors.Is(err, ErrSuperseded) {
-		t.Errorf("the primary of the newest term: %v, want that nobody listens there", err)
+		t.Errorf("primary of the newest term: got %v, want a dial error", err)
 	}
-	x.reign("k", "-", b, 3)
+	x.setPrimary("k", "-", b, 3)
 	s := x.await("term 3", func(s *Snapshot) bool {
 		return primary(s, "k", "-") == b && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
 	})
 	if _, err := old.Get(t.Context(), 0, nil); !errors.Is(err, ErrSuperseded) {
 		t.Errorf("the primary of an older term: %v", err)
 	}
-	// As a replica of the new reign the same server may be read from.
+	// The same server may serve reads as a replica in the new term.
 	if _, err := s.Keyspaces["k"].Shard("-").Replicas[0].Get(t.Context(), 0, nil); err == nil || errors.Is(err, ErrSuperseded) {
 		t.Errorf("the same server as replica: %v", err)
 	}
 }
 
-// TestHandOver: what a record says of sessions of the reign before is known as long as this reign lasts, and only of a reign that was seen.
-func TestHandOver(t *testing.T) {
-	x, a, b, first := reigned(t)
-	hand := func(to string, term, of uint64) *Shard {
+// TestPlannedReparentIdleSessions checks that the previous term's idle sessions stay available throughout the new term, and only if the gateway observed the previous term.
+func TestPlannedReparentIdleSessions(t *testing.T) {
+	x, a, b, first := newShardWithPrimary(t)
+	reparent := func(to string, term, oldTerm uint64) *Shard {
 		t.Helper()
 		x.must(x.top.UpdateShard(t.Context(), "k", "-", func(s *topov1.Shard) error {
 			s.Primary, s.Term = ptr(to), ptr(term)
-			s.HandOver = &topov1.HandOver{Term: ptr(of), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
+			s.HandOver = &topov1.HandOver{Term: ptr(oldTerm), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
 			return nil
 		}))
 		return x.await("the next term", func(s *Snapshot) bool {
@@ -237,43 +236,43 @@ func TestHandOver(t *testing.T) {
 			return sh.Term == term && sh.Primary != nil
 		}).Keyspaces["k"].Shard("-")
 	}
-	if first.before != nil {
-		t.Errorf("the first reign that is seen tells of %+v", first.before)
+	if first.demoted != nil {
+		t.Errorf("first observed term has demoted primary %+v", first.demoted)
 	}
-	second := hand(b, 3, 2)
-	if second.before == nil || second.before.server != first.Primary.Pool || len(second.before.idle) != 1 {
-		t.Fatalf("the reign of term 2 has ended by %+v", second.before)
+	second := reparent(b, 3, 2)
+	if second.demoted == nil || second.demoted.server != first.Primary.Pool || len(second.demoted.idle) != 1 {
+		t.Fatalf("demoted primary after term 2 is %+v", second.demoted)
 	}
 	x.tablet(3, "k", "-", typeReplica, 1003)
 	s := x.await("another tablet", func(s *Snapshot) bool { return len(s.Keyspaces["k"].Shard("-").Replicas) == 2 })
-	if got := s.Keyspaces["k"].Shard("-").before; got != second.before {
-		t.Errorf("a change of tablets makes it %+v", got)
+	if got := s.Keyspaces["k"].Shard("-").demoted; got != second.demoted {
+		t.Errorf("demoted primary after a tablet change is %+v", got)
 	}
 	for name, next := range map[string]*Shard{
-		"left by a node that does not know the field": hand(a, 4, 2),
-		"of a reign that was not seen":                hand(b, 6, 5),
+		"stale field left by an older control node": reparent(a, 4, 2),
+		"previous term not observed":                reparent(b, 6, 5),
 	} {
-		if next.before != nil {
-			t.Errorf("%s: %+v", name, next.before)
+		if next.demoted != nil {
+			t.Errorf("%s: %+v", name, next.demoted)
 		}
 	}
 }
 
-func TestTermGoesBack(t *testing.T) {
-	x := newWorld(t)
+func TestOlderTermIsIgnored(t *testing.T) {
+	x := newFixture(t)
 	x.keyspace("k", "-")
 	a := x.tablet(1, "k", "-", typeReplica, 1001)
 	b := x.tablet(2, "k", "-", typeReplica, 1002)
-	x.reign("k", "-", b, 7)
+	x.setPrimary("k", "-", b, 7)
 	s := x.await("term 7", func(s *Snapshot) bool {
 		return primary(s, "k", "-") == b && s.Keyspaces["k"].Shard("-").Term == 7 && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
 	})
 	v := s.Version
-	x.reign("k", "-", a, 6)
+	x.setPrimary("k", "-", a, 6)
 	s = x.await("the older record was seen", func(s *Snapshot) bool { return s.Version > v })
 	sh := s.Keyspaces["k"].Shard("-")
 	if sh == nil || sh.Term != 7 || sh.Primary.Alias != b {
-		t.Fatalf("an older reign took over: %+v", sh)
+		t.Fatalf("an older term replaced a newer one: %+v", sh)
 	}
 	if sh.Keyspace != s.Keyspaces["k"] {
 		t.Error("the shard points to a keyspace of another snapshot")
@@ -281,16 +280,16 @@ func TestTermGoesBack(t *testing.T) {
 	if !usable(sh.Primary.Pool) || !usable(sh.Replicas[0].Pool) {
 		t.Error("pools of the kept shard were closed")
 	}
-	x.reign("k", "-", a, 8)
+	x.setPrimary("k", "-", a, 8)
 	x.await("term 8", func(s *Snapshot) bool { return primary(s, "k", "-") == a })
 }
 
-func TestTabletsComeAndGo(t *testing.T) {
-	x := newWorld(t)
+func TestAddAndRemoveTablets(t *testing.T) {
+	x := newFixture(t)
 	x.keyspace("k", "-")
 	a := x.tablet(1, "k", "-", typePrimary, 1001)
 	b := x.tablet(2, "k", "-", typeReplica, 1002)
-	x.reign("k", "-", a, 2)
+	x.setPrimary("k", "-", a, 2)
 	s := x.await("both", func(s *Snapshot) bool {
 		return primary(s, "k", "-") == a && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
 	})
@@ -300,25 +299,25 @@ func TestTabletsComeAndGo(t *testing.T) {
 	if usable(gone) || !usable(kept) || s.Keyspaces["k"].Shard("-").Primary.Pool != kept {
 		t.Error("the wrong pool was closed")
 	}
-	// Another tablet at the same address: the same server, the new name.
+	// A new tablet at the same address is the same server under a new alias.
 	c := x.tablet(3, "k", "-", typeReplica, 1001)
-	x.reign("k", "-", c, 3)
+	x.setPrimary("k", "-", c, 3)
 	s = x.await("another alias", func(s *Snapshot) bool { return primary(s, "k", "-") == c })
 	if s.Keyspaces["k"].Shard("-").Primary.Pool != kept {
 		t.Error("a pool to the same address was not used again")
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if len(x.made) != 2 {
-		t.Errorf("pools were made for %v", x.made)
+	if len(x.created) != 2 {
+		t.Errorf("pools were made for %v", x.created)
 	}
 }
 
-func TestKeyspacesComeAndGo(t *testing.T) {
-	x := newWorld(t)
+func TestAddAndRemoveKeyspaces(t *testing.T) {
+	x := newFixture(t)
 	x.keyspace("k", "-")
 	a := x.tablet(1, "k", "-", typePrimary, 1001)
-	x.reign("k", "-", a, 9)
+	x.setPrimary("k", "-", a, 9)
 	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-").Primary.Pool
 	x.keyspace("other", "-")
 	x.await("two keyspaces", func(s *Snapshot) bool { return strings.Join(s.Names(), " ") == "k other" })
@@ -330,14 +329,14 @@ func TestKeyspacesComeAndGo(t *testing.T) {
 	if usable(p) {
 		t.Error("the pool of a keyspace that is gone stays open")
 	}
-	// Made again under its name, it counts its terms from the start.
+	// A recreated keyspace restarts its term numbering.
 	x.keyspace("k", "-")
 	b := x.tablet(2, "k", "-", typePrimary, 1002)
-	x.reign("k", "-", b, 2)
-	x.await("keyspace made anew", func(s *Snapshot) bool { return primary(s, "k", "-") == b })
+	x.setPrimary("k", "-", b, 2)
+	x.await("keyspace recreated", func(s *Snapshot) bool { return primary(s, "k", "-") == b })
 }
 
-func shardRev(t *testing.T, x *world, ks, shard string) int64 {
+func shardRev(t *testing.T, x *fixture, ks, shard string) int64 {
 	t.Helper()
 	_, rev, err := x.top.Shard(t.Context(), ks, shard)
 	if err != nil {
@@ -347,7 +346,7 @@ func shardRev(t *testing.T, x *world, ks, shard string) int64 {
 }
 
 func TestVSchemaProblems(t *testing.T) {
-	x := newWorld(t)
+	x := newFixture(t)
 	x.keyspace("good", "-80", "80-")
 	x.keyspace("bad", "-")
 	put := func(ks, json string) {
@@ -407,7 +406,7 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// A server on loopback is reached by its socket; one that has another address is not, even if it says that it is here.
+// The Unix socket is used only for loopback IP addresses, not for host names, even localhost.
 func TestLocalSocket(t *testing.T) {
 	for host, want := range map[string]string{"127.0.0.1": "/s", "::1": "/s", "10.0.0.1": "", "localhost": "", "db1.example": "", "": ""} {
 		if got := localSocket(&topov1.Tablet{Host: &host, MysqlSocket: ptr("/s")}); got != want {
@@ -415,17 +414,17 @@ func TestLocalSocket(t *testing.T) {
 		}
 	}
 	if got := localSocket(&topov1.Tablet{Host: ptr("127.0.0.1")}); got != "" {
-		t.Errorf("an older agent that does not say its socket: %q", got)
+		t.Errorf("tablet record without a socket path: %q", got)
 	}
 }
 
-// TestReadsElsewhere: while rows are moved, other shards may answer those who read from replicas, and each change of that makes older plans useless.
-func TestReadsElsewhere(t *testing.T) {
-	x := newWorld(t)
+// TestReadTrafficSwitch checks that replica traffic can be served by different shards during a migration, and that each switch invalidates older plans.
+func TestReadTrafficSwitch(t *testing.T) {
+	x := newFixture(t)
 	x.keyspace("shop", "-", "-80", "80-")
 	serve := func(name string, serves bool, types ...topov1.TabletType) {
 		t.Helper()
-		x.must(x.top.UpdateShard(t.Context(), "shop", name, func(s *topov1.Shard) error { topo.Serve(s, serves, types...); return nil }))
+		x.must(x.top.UpdateShard(t.Context(), "shop", name, func(s *topov1.Shard) error { topo.SetServing(s, serves, types...); return nil }))
 	}
 	all := []topov1.TabletType{topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
 	names := func(s *Snapshot, typ string) string {
@@ -447,7 +446,7 @@ func TestReadsElsewhere(t *testing.T) {
 	before := has("-", "-", "-")
 	old := before.Keyspaces["shop"].Shards[0]
 	if x.w.Moved(old) {
-		t.Error("nothing was moved yet")
+		t.Error("shard reported as moved before any switch")
 	}
 	serve("-", false, all[1])
 	for _, name := range []string{"-80", "80-"} {
@@ -459,7 +458,7 @@ func TestReadsElsewhere(t *testing.T) {
 	}
 	readers := after.For("replica").Keyspaces["shop"].Shards[0]
 	if x.w.Moved(old) || x.w.Moved(readers) {
-		t.Error("both have their rows")
+		t.Error("a serving shard was reported as moved")
 	}
 	for _, name := range []string{"-80", "80-"} {
 		serve(name, false, all[1])
@@ -467,6 +466,6 @@ func TestReadsElsewhere(t *testing.T) {
 	serve("-", true, all[1])
 	has("-", "-", "-")
 	if x.w.Moved(old) || !x.w.Moved(readers) {
-		t.Error("who reads from replicas is to look elsewhere again, and nobody else")
+		t.Error("after switching back, only the replica view's shard must be reported as moved")
 	}
 }

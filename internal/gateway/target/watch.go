@@ -20,53 +20,52 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Config says how a Watcher makes its endpoints.
+// Config configures a Watcher.
 type Config struct {
-	// NewPool makes the pool of connections to a server's database. socket is the path of the server's Unix socket if the server
-	// is on this machine, else empty.
+	// NewPool creates the connection pool for a database on a server. socket is the server's Unix socket path if it is on this machine, and empty otherwise.
 	NewPool func(addr, socket, db string) *pool.Pool
-	// ReapEvery is how often connections are closed that nobody has used for the pool's IdleTimeout; 10 s unless set.
-	ReapEvery time.Duration
-	Log       *slog.Logger
+	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed. The default is 10 s.
+	ReapInterval time.Duration
+	Log          *slog.Logger
 }
 
-const defaultReapEvery = 10 * time.Second
+const defaultReapInterval = 10 * time.Second
 
-// Watcher follows the topology.
+// Watcher watches the topology and publishes snapshots of it.
 type Watcher struct {
 	cfg  Config
 	topo *topo.Topo
 	cur  atomic.Pointer[Snapshot]
 
-	mu        sync.Mutex
-	views     map[string]*topo.KeyspaceView
-	rules     string
-	routed    uint64                   // counts their changes
-	routedAt  time.Time                // when the last one was
-	inputs    map[string]vschema.Input // of the newest snapshot; never changed once made
-	endpoints map[string]*Endpoint     // by address and database
-	reigns    map[string]*seenReign    // by keyspace/shard
-	version   uint64
-	changed   chan struct{} // closed and replaced at each new snapshot
+	mu             sync.Mutex
+	views          map[string]*topo.KeyspaceView
+	rules          string
+	rulesVersion   uint64                   // number of routing rule changes
+	rulesChangedAt time.Time                // time of the last one
+	inputs         map[string]vschema.Input // for the latest snapshot; immutable once built
+	endpoints      map[string]*Endpoint     // by address and database
+	terms          map[string]*termState    // by keyspace/shard
+	version        uint64
+	changed        chan struct{} // closed and replaced at each new snapshot
 }
 
-// seenReign is the newest reign of a shard that was seen.
-type seenReign struct {
-	term    atomic.Uint64
-	primary *pool.Pool // of its primary's server; nil without one
-	gate    *gate      // of the reign
-	before  *handedOver
-	serving bool
+// termState is the newest primary term seen for a shard.
+type termState struct {
+	term     atomic.Uint64
+	primary  *pool.Pool      // the primary's pool; nil if there is no primary
+	writable *writableSignal // for this term
+	demoted  *demotedPrimary
+	serving  bool
 }
 
-// NewWatcher makes a Watcher with an empty snapshot.
+// NewWatcher creates a Watcher with an empty snapshot.
 func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
-	if cfg.ReapEvery == 0 {
-		cfg.ReapEvery = defaultReapEvery
+	if cfg.ReapInterval == 0 {
+		cfg.ReapInterval = defaultReapInterval
 	}
 	w := &Watcher{
 		cfg: cfg, topo: t,
-		views: map[string]*topo.KeyspaceView{}, endpoints: map[string]*Endpoint{}, reigns: map[string]*seenReign{},
+		views: map[string]*topo.KeyspaceView{}, endpoints: map[string]*Endpoint{}, terms: map[string]*termState{},
 		changed: make(chan struct{}),
 	}
 	vs, _ := vschema.NewCluster(nil, "", 0)
@@ -77,15 +76,15 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 // Current returns the newest snapshot. It never blocks and never returns nil.
 func (w *Watcher) Current() *Snapshot { return w.cur.Load() }
 
-// Changed returns a channel that is closed when a snapshot newer than the one that Current returned before is there.
+// Changed returns a channel that is closed when the next snapshot is published.
 func (w *Watcher) Changed() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.changed
 }
 
-// Await waits for what Changed has returned, for two seconds at most.
-func Await(ctx context.Context, changed <-chan struct{}) {
+// WaitForChange waits up to two seconds on a channel returned by Changed.
+func WaitForChange(ctx context.Context, changed <-chan struct{}) {
 	t := time.NewTimer(2 * time.Second)
 	defer t.Stop()
 	select {
@@ -95,14 +94,14 @@ func Await(ctx context.Context, changed <-chan struct{}) {
 	}
 }
 
-// Run follows the topology until ctx ends. An outage of the topology leaves the last snapshot in place.
+// Run watches the topology until ctx is done. During a topology outage the last snapshot stays in use.
 func (w *Watcher) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	running := map[string]context.CancelFunc{}
 	names := w.topo.WatchKeyspaces(ctx)
 	global := w.topo.WatchGlobal(ctx)
-	reap := time.NewTicker(w.cfg.ReapEvery)
+	reap := time.NewTicker(w.cfg.ReapInterval)
 	defer reap.Stop()
 	for {
 		select {
@@ -126,29 +125,29 @@ func (w *Watcher) Run(ctx context.Context) {
 				}
 				kctx, cancel := context.WithCancel(ctx)
 				running[n] = cancel
-				wg.Go(func() { w.follow(kctx, n) })
+				wg.Go(func() { w.watchKeyspace(kctx, n) })
 			}
 			for n, cancel := range running {
 				if !slices.Contains(list, n) {
 					cancel()
 					delete(running, n)
-					w.forget(n)
+					w.removeKeyspace(n)
 				}
 			}
 		}
 	}
 }
 
-func (w *Watcher) follow(ctx context.Context, ks string) {
+func (w *Watcher) watchKeyspace(ctx context.Context, ks string) {
 	for view := range w.topo.WatchKeyspace(ctx, ks) {
-		if !w.show(ctx, ks, view) {
+		if !w.updateKeyspace(ctx, ks, view) {
 			return
 		}
 	}
 }
 
-// show takes a keyspace's view in, unless the keyspace was forgotten in the meantime.
-func (w *Watcher) show(ctx context.Context, ks string, view *topo.KeyspaceView) bool {
+// updateKeyspace stores a keyspace's view and publishes a snapshot. It returns false if the keyspace was removed in the meantime.
+func (w *Watcher) updateKeyspace(ctx context.Context, ks string, view *topo.KeyspaceView) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if ctx.Err() != nil {
@@ -159,18 +158,17 @@ func (w *Watcher) show(ctx context.Context, ks string, view *topo.KeyspaceView) 
 	return true
 }
 
-func (w *Watcher) forget(ks string) {
+func (w *Watcher) removeKeyspace(ks string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.views, ks)
-	w.forgetTerms(ks, nil)
+	w.pruneTerms(ks, nil)
 	w.rebuild()
 }
 
-// forgetTerms drops the terms of the shards that a keyspace has no more: a shard of the same name that is made later
-// begins to count anew.
-func (w *Watcher) forgetTerms(ks string, view *topo.KeyspaceView) {
-	for key := range w.reigns {
+// pruneTerms drops the terms of shards that no longer exist in the keyspace, because a recreated shard restarts its term numbering.
+func (w *Watcher) pruneTerms(ks string, view *topo.KeyspaceView) {
+	for key := range w.terms {
 		name, shard, _ := strings.Cut(key, "/")
 		if name != ks {
 			continue
@@ -178,7 +176,7 @@ func (w *Watcher) forgetTerms(ks string, view *topo.KeyspaceView) {
 		if view != nil && view.Shards[shard] != nil {
 			continue
 		}
-		delete(w.reigns, key)
+		delete(w.terms, key)
 	}
 }
 
@@ -186,8 +184,8 @@ func (w *Watcher) setRules(rules string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.rules != rules {
-		w.routed++
-		w.routedAt = time.Now()
+		w.rulesVersion++
+		w.rulesChangedAt = time.Now()
 	}
 	w.rules = rules
 	w.rebuild()
@@ -205,23 +203,23 @@ func (w *Watcher) reap(now time.Time) {
 	}
 }
 
-// rebuild makes a snapshot of the views. The caller holds the lock.
+// rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.
 func (w *Watcher) rebuild() {
 	w.version++
 	snap := &Snapshot{Version: w.version, Keyspaces: make(map[string]*Keyspace, len(w.views))}
 	used := map[string]bool{}
-	var over []*pool.Pool
+	var superseded []*pool.Pool
 	w.inputs = make(map[string]vschema.Input, len(w.views))
 	for name, view := range w.views {
-		ks, ended := w.keyspace(name, view, used, snap)
-		over = append(over, ended...)
+		ks, ended := w.buildKeyspace(name, view, used, snap)
+		superseded = append(superseded, ended...)
 		snap.Keyspaces[name] = ks
-		w.inputs[name] = ks.input(view.VSchema)
+		w.inputs[name] = ks.vschemaInput(view.VSchema)
 	}
 	snap.VSchema, snap.Problems = vschema.NewCluster(w.inputs, w.rules, w.version)
-	w.forReads(snap)
+	w.addReadViews(snap)
 	snap.Layout = w.layout(snap)
-	for _, r := range snap.reads {
+	for _, r := range snap.byTabletType {
 		r.Layout = snap.Layout
 	}
 	for _, p := range snap.Problems {
@@ -236,13 +234,13 @@ func (w *Watcher) rebuild() {
 	w.cur.Store(snap)
 	close(w.changed)
 	w.changed = make(chan struct{})
-	// From here on nobody gets a connection by an older snapshot; those given before end now, also on a server that stands still.
-	for _, p := range over {
-		p.Cut()
+	// Older snapshots can no longer return connections to the old primaries. Close the existing connections, which also unblocks statements on a stalled server.
+	for _, p := range superseded {
+		p.Invalidate()
 	}
 }
 
-// layout is the number of a snapshot's layout.
+// layout returns the layout version for snap.
 func (w *Watcher) layout(snap *Snapshot) uint64 {
 	before := w.cur.Load()
 	if before == nil {
@@ -258,35 +256,35 @@ func (w *Watcher) layout(snap *Snapshot) uint64 {
 	return before.Layout
 }
 
-// The types of endpoints that are only read from.
+// The read-only tablet types.
 const replica, rdonly = "replica", "rdonly"
 
-// forReads adds what a snapshot is for statements that only read, if other shards answer those than the ones that are written to.
-func (w *Watcher) forReads(snap *Snapshot) {
+// addReadViews adds a view for each read-only tablet type whose serving shards differ from those that serve writes.
+func (w *Watcher) addReadViews(snap *Snapshot) {
 	for name, typ := range map[string]topov1.TabletType{replica: topov1.TabletType_TABLET_TYPE_REPLICA, rdonly: topov1.TabletType_TABLET_TYPE_RDONLY} {
-		others := false
+		differs := false
 		out := *snap
-		out.Keyspaces, out.reads = make(map[string]*Keyspace, len(snap.Keyspaces)), nil
+		out.Keyspaces, out.byTabletType = make(map[string]*Keyspace, len(snap.Keyspaces)), nil
 		inputs := make(map[string]vschema.Input, len(w.inputs))
 		for ksName, ks := range snap.Keyspaces {
-			k := &Keyspace{Name: ks.Name, DBName: ks.DBName, reads: name, routed: ks.routed}
-			for _, sh := range slices.Concat(ks.Shards, ks.idle) {
+			k := &Keyspace{Name: ks.Name, DBName: ks.DBName, tabletType: name, rulesVersion: ks.rulesVersion}
+			for _, sh := range slices.Concat(ks.Shards, ks.nonServing) {
 				cp := *sh
 				cp.Keyspace, cp.Serving = k, topo.Serves(sh.record, typ)
-				others = others || cp.Serving != sh.Serving
+				differs = differs || cp.Serving != sh.Serving
 				k.add(&cp)
 			}
 			k.sort()
-			out.Keyspaces[ksName], inputs[ksName] = k, k.input(w.inputs[ksName].JSON)
+			out.Keyspaces[ksName], inputs[ksName] = k, k.vschemaInput(w.inputs[ksName].JSON)
 		}
-		if !others {
+		if !differs {
 			continue
 		}
-		out.VSchema, _ = vschema.NewCluster(inputs, w.rules, w.version) // its problems are told already
-		if snap.reads == nil {
-			snap.reads = map[string]*Snapshot{}
+		out.VSchema, _ = vschema.NewCluster(inputs, w.rules, w.version) // errors are reported for the main view
+		if snap.byTabletType == nil {
+			snap.byTabletType = map[string]*Snapshot{}
 		}
-		snap.reads[name] = &out
+		snap.byTabletType[name] = &out
 	}
 }
 
@@ -294,7 +292,7 @@ func (k *Keyspace) add(sh *Shard) {
 	if sh.Serving {
 		k.Shards = append(k.Shards, sh)
 	} else {
-		k.idle = append(k.idle, sh)
+		k.nonServing = append(k.nonServing, sh)
 	}
 }
 
@@ -302,8 +300,8 @@ func (k *Keyspace) sort() {
 	slices.SortFunc(k.Shards, func(a, b *Shard) int { return strings.Compare(string(a.Range.Start), string(b.Range.Start)) })
 }
 
-// input is what the keyspace's vschema is made of.
-func (k *Keyspace) input(json string) vschema.Input {
+// vschemaInput returns the input for building the keyspace's vschema.
+func (k *Keyspace) vschemaInput(json string) vschema.Input {
 	in := vschema.Input{JSON: json}
 	for _, sh := range k.Shards {
 		in.Shards = append(in.Shards, sh.Name)
@@ -311,48 +309,48 @@ func (k *Keyspace) input(json string) vschema.Input {
 	return in
 }
 
-// routingTime is how long it may take to open tables after they were led to another keyspace.
-const routingTime = 5 * time.Second
+// cutoverWindow is how long it may take to unblock writes on tables after they are routed to another keyspace.
+const cutoverWindow = 5 * time.Second
 
-// JustRouted says whether the routing rules have changed a moment ago.
-func (w *Watcher) JustRouted() bool {
+// RulesRecentlyChanged reports whether the routing rules changed within the last cutoverWindow.
+func (w *Watcher) RulesRecentlyChanged() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Since(w.routedAt) < routingTime
+	return time.Since(w.rulesChangedAt) < cutoverWindow
 }
 
-// Now returns a shard's keyspace as it is now for the same statements; nil if it is no more.
-func (w *Watcher) Now(sh *Shard) *Keyspace {
-	return w.Current().For(sh.Keyspace.reads).Keyspaces[sh.Keyspace.Name]
+// CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it no longer exists.
+func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
+	return w.Current().For(sh.Keyspace.tabletType).Keyspaces[sh.Keyspace.Name]
 }
 
-// Moved says whether rows that were on a shard are to be looked for elsewhere by now.
+// Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the routing rules changed.
 func (w *Watcher) Moved(sh *Shard) bool {
-	ks := w.Now(sh)
-	return ks != nil && (ks.routed != sh.Keyspace.routed || ks.Replaced(sh))
+	ks := w.CurrentKeyspace(sh)
+	return ks != nil && (ks.rulesVersion != sh.Keyspace.rulesVersion || ks.Replaced(sh))
 }
 
-// keyspace makes a keyspace of its view. over are the servers of primaries whose reign is over.
-func (w *Watcher) keyspace(name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) (_ *Keyspace, over []*pool.Pool) {
-	ks := &Keyspace{Name: name, DBName: name, routed: w.routed}
+// buildKeyspace creates a Keyspace from its view. superseded lists the pools of primaries whose term has ended.
+func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) (_ *Keyspace, superseded []*pool.Pool) {
+	ks := &Keyspace{Name: name, DBName: name, rulesVersion: w.rulesVersion}
 	if db := view.Record.GetDbName(); db != "" {
 		ks.DBName = db
 	}
-	w.forgetTerms(name, view)
+	w.pruneTerms(name, view)
 	for shName, rec := range view.Shards {
 		r, err := vindex.ParseShardName(shName)
 		if err != nil {
-			w.cfg.Log.Error("shard has a name that is no key range", "keyspace", name, "shard", shName, "error", err)
+			w.cfg.Log.Error("shard name is not a valid key range", "keyspace", name, "shard", shName, "error", err)
 			continue
 		}
 		key := name + "/" + shName
-		seen := w.reigns[key]
+		seen := w.terms[key]
 		if seen == nil {
-			seen = &seenReign{}
-			w.reigns[key] = seen
+			seen = &termState{}
+			w.terms[key] = seen
 		}
 		if rec.GetTerm() < seen.term.Load() {
-			// An older reign than one that was seen: keep what the newer one said.
+			// The record has an older term than one already seen. Keep the state from the newer term.
 			if old := w.cur.Load().Keyspaces[name]; old != nil {
 				if sh := old.Shard(shName); sh != nil && sh.Primary != nil {
 					used[endpointKey(sh.Primary, ks.DBName)] = true
@@ -367,56 +365,55 @@ func (w *Watcher) keyspace(name string, view *topo.KeyspaceView, used map[string
 			continue
 		}
 		sh := &Shard{Keyspace: ks, Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
-		w.attach(sh, rec, view, used, snap)
-		if old := w.begins(seen, sh, rec.GetHandOver()); old != nil {
-			over = append(over, old)
+		w.attachTablets(sh, rec, view, used, snap)
+		if old := w.observeTerm(seen, sh, rec.GetHandOver()); old != nil {
+			superseded = append(superseded, old)
 		}
 		ks.add(sh)
 	}
 	ks.sort()
-	return ks, over
+	return ks, superseded
 }
 
-// begins takes note of a shard's reign, and of how its record says that the one before has ended. If that is a new one it returns the
-// server of the primary before, unless it reigns on.
-func (w *Watcher) begins(seen *seenReign, sh *Shard, left *topov1.HandOver) (over *pool.Pool) {
+// observeTerm records a shard's term and what the shard record reports about the end of the previous one. If the term is new and the primary changed, it returns the old primary's pool.
+func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.HandOver) (superseded *pool.Pool) {
 	var primary *pool.Pool
 	if sh.Primary != nil {
 		primary = sh.Primary.Pool
-		sh.Primary.term, sh.Primary.newest = sh.Term, &seen.term
+		sh.Primary.term, sh.Primary.latestTerm = sh.Term, &seen.term
 	}
 	before := seen.term.Load()
 	newer := sh.Term > before
-	// Applications are kept out of the primary of a shard that does not serve, until a moment after it does.
-	enters := sh.Serving && !seen.serving
+	// The application account stays locked on the primary of a non-serving shard until shortly after the shard starts serving.
+	startsServing := sh.Serving && !seen.serving
 	seen.serving = sh.Serving
 	if newer {
-		seen.before = nil
+		seen.demoted = nil
 	}
-	// A server that was not seen reigning in that term has no connections of it. An older control node leaves the field as it was.
-	if newer && left.GetTerm() == before && sh.Term == before+1 && seen.primary != nil {
-		seen.before = &handedOver{server: seen.primary, idle: left.GetIdle().GetIds()}
+	// Use the idle session list only if it is for the immediately preceding term and this gateway saw that term's primary. Otherwise the gateway has no connections from that term. An older control node leaves a stale value in the field.
+	if newer && reparent.GetTerm() == before && sh.Term == before+1 && seen.primary != nil {
+		seen.demoted = &demotedPrimary{server: seen.primary, idle: reparent.GetIdle().GetIds()}
 	}
-	sh.before = seen.before
-	if first := seen.gate == nil; newer || first || enters {
-		seen.gate = newGate()
-		seen.gate.passed.Store(first) // its beginning was not seen
+	sh.demoted = seen.demoted
+	if first := seen.writable == nil; newer || first || startsServing {
+		seen.writable = newWritableSignal()
+		seen.writable.seenWritable.Store(first) // the start of this term was not observed
 	}
 	if sh.Primary != nil {
-		sh.Primary.gate = seen.gate
+		sh.Primary.writable = seen.writable
 	}
 	switch {
 	case newer && seen.primary != primary:
-		over, seen.primary = seen.primary, primary
-	case primary != nil: // a record that is missing for a moment does not make its server forgotten
+		superseded, seen.primary = seen.primary, primary
+	case primary != nil: // keep the pool if the tablet record is briefly missing
 		seen.primary = primary
 	}
 	seen.term.Store(sh.Term)
-	return over
+	return superseded
 }
 
-// attach finds the shard's primary and replicas among the tablets.
-func (w *Watcher) attach(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) {
+// attachTablets finds the shard's primary and replicas among the tablets.
+func (w *Watcher) attachTablets(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) {
 	aliases := make([]string, 0, len(view.Tablets))
 	for a := range view.Tablets {
 		aliases = append(aliases, a)
@@ -434,8 +431,8 @@ func (w *Watcher) attach(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, 
 		e := w.endpoint(t, sh.Keyspace.DBName, used)
 		if primary {
 			sh.Primary = &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool}
-			if own := t.GetMysqlSocket() != ""; own && !snap.Own || own == snap.Own && newer(t.GetServerVersion(), snap.ServerVersion) {
-				snap.ServerVersion, snap.Flavor, snap.Own = t.GetServerVersion(), t.GetFlavor(), own
+			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed || managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
+				snap.ServerVersion, snap.Flavor, snap.Managed = t.GetServerVersion(), t.GetFlavor(), managed
 			}
 			continue
 		}
@@ -447,8 +444,8 @@ func (w *Watcher) attach(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, 
 	}
 }
 
-// newer compares two versions; none is the oldest.
-func newer(a, b string) bool {
+// isNewerVersion reports whether server version a is newer than b. An empty version is the oldest.
+func isNewerVersion(a, b string) bool {
 	_, va, err := flavor.Detect(a)
 	if err != nil {
 		return b == "" && a != ""
@@ -473,8 +470,7 @@ func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *E
 	return e
 }
 
-// localSocket is the path of a tablet's Unix socket, which is cheaper than TCP, if the tablet's host is this one's loopback
-// address; else empty. Another name of this machine does not count: whoever cuts it off from the network means it.
+// localSocket returns the tablet's Unix socket path, which is cheaper than TCP, if its host is a loopback address. Otherwise it returns "". Other names of this machine do not qualify, so that a deliberate network block of such an address is not bypassed.
 func localSocket(t *topov1.Tablet) string {
 	if ip, err := netip.ParseAddr(t.GetHost()); err == nil && ip.IsLoopback() {
 		return t.GetMysqlSocket()
@@ -482,21 +478,21 @@ func localSocket(t *topov1.Tablet) string {
 	return ""
 }
 
-// VSchemas returns what the newest snapshot's vschemas were made of. The caller does not change it.
+// VSchemas returns the vschema inputs of the latest snapshot. The caller must not modify them.
 func (w *Watcher) VSchemas() map[string]vschema.Input {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.inputs
 }
 
-// RoutingRules returns the routing rules' JSON, "" without any.
+// RoutingRules returns the routing rules as JSON, or "" if there are none.
 func (w *Watcher) RoutingRules() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.rules
 }
 
-// Pools returns the pools of all endpoints, for readings.
+// Pools returns the pools of all endpoints, for metrics and status output.
 func (w *Watcher) Pools() map[string]*pool.Pool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

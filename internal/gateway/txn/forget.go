@@ -10,37 +10,35 @@ import (
 )
 
 const (
-	// forgetPause is how long decisions are gathered before they are deleted: a delete is a commit of its own, with a flush
-	// and an acknowledgement, and clients must not pay for it.
-	forgetPause = 100 * time.Millisecond
-	// maxForgets bounds the decisions that wait for each server, 50 bytes each, and those of one delete. What does not fit
-	// is left to recovery, which removes it after a minute.
-	maxForgets, forgetBatch = 20_000, 500
-	// forgetTime bounds one delete.
-	forgetTime = 5 * time.Second
+	// purgeDelay is how long decisions are batched before they are deleted. Each DELETE is a separate commit with an fsync and a semi-sync ACK, which must not add to client latency.
+	purgeDelay = 100 * time.Millisecond
+	// maxPurgeQueue limits the queued decisions per server (50 bytes each), and purgeBatchSize those per DELETE. Decisions that do not fit are left to recovery, which removes them after a minute.
+	maxPurgeQueue, purgeBatchSize = 20_000, 500
+	// purgeTimeout is the timeout for one DELETE.
+	purgeTimeout = 5 * time.Second
 )
 
-// forgetter deletes the decisions of transactions that are committed everywhere, later and many at once.
-type forgetter struct {
+// decisionPurger deletes the decision rows of fully committed transactions asynchronously, in batches.
+type decisionPurger struct {
 	c *Committer
 
 	mu     sync.Mutex
 	closed bool
-	queues map[*pool.Pool][]string // a server has an entry as long as somebody works on it
+	queues map[*pool.Pool][]string // a server has an entry while its worker is running
 	stop   chan struct{}
 	wg     sync.WaitGroup
 }
 
-func newForgetter(c *Committer) *forgetter {
-	return &forgetter{c: c, queues: map[*pool.Pool][]string{}, stop: make(chan struct{})}
+func newDecisionPurger(c *Committer) *decisionPurger {
+	return &decisionPurger{c: c, queues: map[*pool.Pool][]string{}, stop: make(chan struct{})}
 }
 
-// later takes a decision on; it does not wait.
-func (f *forgetter) later(id string, p *pool.Pool) {
+// enqueue queues a decision for deletion without blocking.
+func (f *decisionPurger) enqueue(id string, p *pool.Pool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	ids, working := f.queues[p]
-	if f.closed || len(ids) >= maxForgets {
+	if f.closed || len(ids) >= maxPurgeQueue {
 		return
 	}
 	f.queues[p] = append(ids, id)
@@ -50,32 +48,32 @@ func (f *forgetter) later(id string, p *pool.Pool) {
 }
 
 // work deletes one server's decisions until there are none.
-func (f *forgetter) work(p *pool.Pool) {
-	timer := time.NewTimer(forgetPause)
+func (f *decisionPurger) work(p *pool.Pool) {
+	timer := time.NewTimer(purgeDelay)
 	defer timer.Stop()
 	for {
 		select {
 		case <-timer.C:
 		case <-f.stop:
 		}
-		ids := f.take(p)
+		ids := f.nextBatch(p)
 		if len(ids) == 0 {
 			return
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), forgetTime)
-		_, err := p.Aside(ctx, []byte(redo.ForgetAll(ids)))
+		ctx, cancel := context.WithTimeout(context.Background(), purgeTimeout)
+		_, err := p.ExecOverflow(ctx, []byte(redo.DeleteDecisions(ids)))
 		cancel()
 		if err != nil {
-			// The others would fail as well, and an end of the gateway would wait for each of them.
-			f.c.log.Info("decision rows are left to recovery", "server", p.Addr(), "rows", len(ids)+f.drop(p), "first", ids[0], "error", err)
+			// Drop the queue. The remaining batches would fail too, and each would delay gateway shutdown.
+			f.c.log.Info("cannot delete commit decision rows; leaving them to recovery", "server", p.Addr(), "rows", len(ids)+f.drop(p), "first", ids[0], "error", err)
 			return
 		}
-		timer.Reset(forgetPause)
+		timer.Reset(purgeDelay)
 	}
 }
 
-// take removes the oldest decisions from a server's queue, and the queue when it is empty.
-func (f *forgetter) take(p *pool.Pool) []string {
+// nextBatch removes and returns the oldest decisions in a server's queue. It deletes the queue if it is empty.
+func (f *decisionPurger) nextBatch(p *pool.Pool) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	ids := f.queues[p]
@@ -83,13 +81,13 @@ func (f *forgetter) take(p *pool.Pool) []string {
 		delete(f.queues, p)
 		return nil
 	}
-	n := min(len(ids), forgetBatch)
+	n := min(len(ids), purgeBatchSize)
 	f.queues[p] = ids[n:]
 	return ids[:n]
 }
 
-// drop gives a server's queue up and returns how many decisions it had.
-func (f *forgetter) drop(p *pool.Pool) int {
+// drop discards a server's queue and returns its length.
+func (f *decisionPurger) drop(p *pool.Pool) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := len(f.queues[p])
@@ -97,8 +95,8 @@ func (f *forgetter) drop(p *pool.Pool) int {
 	return n
 }
 
-// close deletes what is waiting and waits for the end of that.
-func (f *forgetter) close() {
+// close flushes the queues and waits for the workers to finish.
+func (f *decisionPurger) close() {
 	f.mu.Lock()
 	if !f.closed {
 		f.closed = true

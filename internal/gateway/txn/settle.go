@@ -11,66 +11,64 @@ import (
 )
 
 const (
-	// settleWithin is how long a client waits to hear what became of its commit: as long as an emergency takes at its worst, and far
-	// less than the minute for which decisions are kept.
-	settleWithin = 15 * time.Second
-	// settlePause lies between two attempts: the record may name a primary that is closed by now, or not open yet.
-	settlePause = 20 * time.Millisecond
-	// errnoDuplicate says that there is a decision.
+	// resolveTimeout is how long a client waits for the outcome of an in-doubt commit. It covers a worst-case emergency reparent and is well below the minute for which decisions are retained.
+	resolveTimeout = 15 * time.Second
+	// resolveRetryDelay is the delay between attempts. The shard record may name a primary that is already fenced or not yet writable.
+	resolveRetryDelay = 20 * time.Millisecond
+	// errnoDuplicate on inserting a decision means that one already exists.
 	errnoDuplicate = 1062
 )
 
-// errNobody says that there is nobody to ask what became of a commit.
-var errNobody = errors.New("nobody was asked what became of it")
+// errNoPrimaryLookup means that an in-doubt commit cannot be resolved because Participant.Primary is nil.
+var errNoPrimaryLookup = errors.New("cannot locate the coordinator's primary to resolve the commit")
 
-// settle finds out what became of a decision whose answer was lost, at whoever is the coordinator's primary by now. If there is none it is
-// decided here that nothing is committed: the row's key lets only one decision exist.
-func (c *Committer) settle(ctx context.Context, id string, parts []Participant) (redo.Verdict, error) {
-	first := &parts[0]
-	if first.Primary == nil {
-		return "", errNobody
+// resolve determines the outcome of a coordinator COMMIT whose response was lost, by querying the coordinator's current primary. If no decision exists, it records an abort. The row's primary key allows only one decision.
+func (c *Committer) resolve(ctx context.Context, id string, parts []Participant) (redo.Decision, error) {
+	coordinator := &parts[0]
+	if coordinator.Primary == nil {
+		return "", errNoPrimaryLookup
 	}
-	ctx, cancel := context.WithTimeout(ctx, settleWithin)
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	for {
-		verdict, err := ask(ctx, id, first, names(parts))
+		decision, err := resolveOnce(ctx, id, coordinator, participantNames(parts))
 		if err == nil {
-			c.log.Info("a commit whose answer was lost is settled", "txn", id, "shard", first.name(), "verdict", verdict)
-			return verdict, nil
+			c.log.Info("resolved in-doubt commit", "txn", id, "shard", coordinator.name(), "verdict", decision)
+			return decision, nil
 		}
 		select {
-		case <-time.After(settlePause):
+		case <-time.After(resolveRetryDelay):
 		case <-ctx.Done():
-			return "", fmt.Errorf("ask what became of it: %w", err)
+			return "", fmt.Errorf("resolve in-doubt commit: %w", err)
 		}
 	}
 }
 
-// ask is one attempt of settle.
-func ask(ctx context.Context, id string, first *Participant, all []string) (redo.Verdict, error) {
-	now, err := first.Primary(ctx)
+// resolveOnce is one attempt of resolve.
+func resolveOnce(ctx context.Context, id string, coordinator *Participant, all []string) (redo.Decision, error) {
+	primary, err := coordinator.Primary(ctx)
 	if err != nil {
 		return "", err
 	}
 	confirmed := func() (bool, error) {
-		ok, err := now.Aside(ctx, []byte(redo.Confirm(id)))
+		ok, err := primary.ExecOverflow(ctx, []byte(redo.ConfirmCommit(id)))
 		return ok.Affected == 1, err
 	}
-	if yes, err := confirmed(); yes || err != nil {
+	if committed, err := confirmed(); committed || err != nil {
 		return redo.Commit, err
 	}
-	_, err = now.Aside(ctx, []byte(redo.Decide(id, redo.Abort, all)))
+	_, err = primary.ExecOverflow(ctx, []byte(redo.InsertDecision(id, redo.Abort, all)))
 	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != errnoDuplicate {
 		return redo.Abort, err
 	}
-	// Somebody has decided in between, for good.
-	if yes, err := confirmed(); yes || err != nil {
+	// A decision was recorded concurrently, and it is final.
+	if committed, err := confirmed(); committed || err != nil {
 		return redo.Commit, err
 	}
 	return redo.Abort, nil
 }
 
-func names(parts []Participant) []string {
+func participantNames(parts []Participant) []string {
 	out := make([]string, len(parts))
 	for i := range parts {
 		out[i] = parts[i].name()

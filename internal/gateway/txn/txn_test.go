@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// step names what a statement of a commit is.
+// step returns the name of the commit step that a statement belongs to.
 func step(sql string) string {
 	for _, k := range []struct{ prefix, name string }{
 		{"INSERT INTO _pelorus.redo", "save"}, {"DELETE FROM _pelorus.redo", "lock"}, {"INSERT INTO _pelorus.decision", "decide"},
@@ -33,15 +33,15 @@ func step(sql string) string {
 	return sql
 }
 
-// fault is what a fake server does in place of OK.
+// fault replaces a fake server's normal OK response.
 type fault struct {
-	errno uint16 // an error of the server
-	hang  bool   // the connection is closed without an answer
-	none  bool   // OK, with no row affected
-	ended bool   // OK, with no transaction open
+	errno      uint16 // return this server error
+	disconnect bool   // close the connection without a response
+	noRows     bool   // OK, with no row affected
+	ended      bool   // OK, with no transaction open
 }
 
-// fake is a server that notes the steps it is asked for: those on connections beside the pool with a star.
+// fake is a server that records the commit steps it receives. Steps on overflow connections are marked with "*".
 type fake struct {
 	mu     sync.Mutex
 	faults map[string]fault
@@ -49,15 +49,15 @@ type fake struct {
 	main   uint32 // the connection that holds the transaction
 }
 
-type anybody struct{}
+type allowAll struct{}
 
-func (anybody) Account(string) (wire.Account, bool) { return wire.Account{}, true }
+func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, true }
 
 func (f *fake) serve(nc net.Conn, id uint32) {
 	defer nc.Close()
 	caps := wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, &wire.ServerConfig{
-		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: anybody{}, Caps: caps,
+		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{}, Caps: caps,
 	})
 	if err != nil {
 		return
@@ -84,11 +84,11 @@ func (f *fake) answer(step string, id uint32, caps wire.Capability) ([]byte, boo
 	x := f.faults[step]
 	ok := wire.OK{Status: wire.StatusInTrans | wire.StatusAutocommit, Affected: 1}
 	switch {
-	case x.hang:
+	case x.disconnect:
 		return nil, false
 	case x.errno != 0:
 		return wire.AppendErr(nil, &wire.MySQLError{Errno: x.errno, State: "HY000", Message: "fault"}), true
-	case x.none:
+	case x.noRows:
 		ok.Affected = 0
 	case x.ended:
 		ok.Status = wire.StatusAutocommit
@@ -135,7 +135,7 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 }
 
 func TestCommit(t *testing.T) {
-	const whole = "save* lock commit"
+	const allSteps = "save* lock commit"
 	for _, c := range []struct {
 		name         string
 		coordinator  map[string]fault
@@ -144,43 +144,43 @@ func TestCommit(t *testing.T) {
 		code         errcode.Code // 0 for none
 		unknown      bool
 		brokenShards string
-		asked        bool // the coordinator's shard has a primary again
+		hasPrimary   bool // the coordinator's shard has a primary again
 	}{
-		{name: "calm", onC: "decide commit forget*", onP: whole},
+		{name: "no faults", onC: "decide commit forget*", onP: allSteps},
 		{name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback lock*", code: errcode.PrepareFailed},
-		{name: "record in doubt", participant: map[string]fault{"save*": {hang: true}}, onP: "save* rollback lock*", code: errcode.PrepareFailed},
-		{name: "transaction lost", participant: map[string]fault{"lock": {hang: true}}, onP: "save* lock", code: errcode.PrepareFailed},
-		{name: "taken for abandoned", participant: map[string]fault{"lock": {none: true}}, onP: "save* lock rollback lock*", code: errcode.TxnRolledBack},
+		{name: "record in doubt", participant: map[string]fault{"save*": {disconnect: true}}, onP: "save* rollback lock*", code: errcode.PrepareFailed},
+		{name: "transaction lost", participant: map[string]fault{"lock": {disconnect: true}}, onP: "save* lock", code: errcode.PrepareFailed},
+		{name: "record removed by recovery", participant: map[string]fault{"lock": {noRows: true}}, onP: "save* lock rollback lock*", code: errcode.TxnRolledBack},
 		{name: "ended by the server", participant: map[string]fault{"lock": {ended: true}}, onP: "save* lock rollback lock*", code: errcode.TxnRolledBack},
 		{name: "aborted by recovery", coordinator: map[string]fault{"decide": {errno: 1062}}, onC: "decide", onP: "save* lock rollback lock*",
 			code: errcode.TxnRolledBack},
-		{name: "coordinator lost before", coordinator: map[string]fault{"decide": {hang: true}}, onC: "decide", onP: "save* lock rollback lock*"},
+		{name: "coordinator lost before the decision", coordinator: map[string]fault{"decide": {disconnect: true}}, onC: "decide", onP: "save* lock rollback lock*"},
 		{name: "commit refused", coordinator: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit", onP: "save* lock rollback lock*"},
-		{name: "commit in doubt", coordinator: map[string]fault{"commit": {hang: true}}, onC: "decide commit", onP: "save* lock",
+		{name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit", onP: "save* lock",
 			unknown: true, brokenShards: "c"},
-		{name: "commit broken off by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}}, onC: "decide commit", onP: "save* lock",
+		{name: "commit interrupted by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}}, onC: "decide commit", onP: "save* lock",
 			unknown: true, brokenShards: "c"},
 		{name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "decide commit", onP: "save* lock",
 			unknown: true, brokenShards: "c"},
-		{name: "in doubt, and was committed", asked: true, coordinator: map[string]fault{"commit": {hang: true}}, onC: "decide commit confirm*", onP: whole, brokenShards: "c"},
-		{name: "in doubt, and was not committed", asked: true, coordinator: map[string]fault{"commit": {hang: true}, "confirm*": {none: true}},
+		{name: "in doubt, and was committed", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit confirm*", onP: allSteps, brokenShards: "c"},
+		{name: "in doubt, and was not committed", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}},
 			onC: "decide commit confirm* decide*", onP: "save* lock rollback lock*", code: errcode.TxnRolledBack, brokenShards: "c"},
-		{name: "in doubt, and aborted by recovery", asked: true, coordinator: map[string]fault{"commit": {hang: true}, "confirm*": {none: true}, "decide*": {errno: 1062}},
+		{name: "in doubt, and aborted by recovery", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}, "decide*": {errno: 1062}},
 			onC: "decide commit confirm* decide* confirm*", onP: "save* lock rollback lock*", code: errcode.TxnRolledBack, brokenShards: "c"},
-		{name: "participant lost after", participant: map[string]fault{"commit": {hang: true}}, onC: "decide commit", onP: whole, brokenShards: "p"},
-		{name: "participant refuses after", participant: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit", onP: whole, brokenShards: "p"},
-		{name: "not forgotten", coordinator: map[string]fault{"forget*": {hang: true}}, onC: "decide commit forget*", onP: whole},
+		{name: "participant lost after the decision", participant: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit", onP: allSteps, brokenShards: "p"},
+		{name: "participant fails after the decision", participant: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit", onP: allSteps, brokenShards: "p"},
+		{name: "purge fails", coordinator: map[string]fault{"forget*": {disconnect: true}}, onC: "decide commit forget*", onP: allSteps},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			parts, seen := newFakes(t, map[string]map[string]fault{"c": c.coordinator, "p": c.participant})
 			committer := NewCommitter(slog.New(slog.NewTextHandler(io.Discard, nil)), Hooks{})
-			if c.asked {
+			if c.hasPrimary {
 				parts[0].Primary = func(context.Context) (*pool.Pool, error) { return parts[0].Conn.Pool(), nil }
 			}
 			broken, err := committer.Commit(t.Context(), parts)
 			committer.Close()
 			decided := strings.HasSuffix(c.onP, "commit")
-			if decided != (err == nil) || errors.Is(err, ErrUnknown) != c.unknown {
+			if decided != (err == nil) || errors.Is(err, ErrInDoubt) != c.unknown {
 				t.Errorf("error %v", err)
 			}
 			if e, ok := errcode.Of(err); c.code != 0 && (!ok || e.Code() != c.code) {
@@ -204,8 +204,8 @@ func TestCommit(t *testing.T) {
 	}
 }
 
-// TestClientGone holds that a client that goes away in the middle does not cut a commit short.
-func TestClientGone(t *testing.T) {
+// TestCommitSurvivesClientDisconnect checks that canceling the context does not interrupt a commit.
+func TestCommitSurvivesClientDisconnect(t *testing.T) {
 	parts, seen := newFakes(t, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	hooks := Hooks{At: func(step string) {
@@ -223,41 +223,41 @@ func TestClientGone(t *testing.T) {
 	}
 }
 
-// TestForgetTogether holds that decisions are deleted behind the clients' backs, many at once, and that the queue is bounded.
-func TestForgetTogether(t *testing.T) {
+// TestDecisionsArePurgedInBatches checks that decisions are deleted asynchronously in batches, and that the queue is bounded.
+func TestDecisionsArePurgedInBatches(t *testing.T) {
 	parts, seen := newFakes(t, nil)
 	c := NewCommitter(slog.New(slog.NewTextHandler(io.Discard, nil)), Hooks{})
-	const many = 2*forgetBatch + 1
+	const many = 2*purgeBatchSize + 1
 	for i := range many {
-		c.forget.later(strconv.Itoa(i), parts[0].Conn.Pool())
+		c.purger.enqueue(strconv.Itoa(i), parts[0].Conn.Pool())
 	}
 	if got := seen("c"); got != "" {
-		t.Errorf("%s before the pause", got)
+		t.Errorf("%s ran before the purge delay", got)
 	}
 	c.Close()
 	if got := seen("c"); got != "forget* forget* forget*" {
-		t.Errorf("%d decisions were forgotten by: %s", many, got)
+		t.Errorf("%d decisions were purged by: %s", many, got)
 	}
-	c.forget.later("late", parts[0].Conn.Pool())
-	if n := len(c.forget.queues); n != 0 {
-		t.Errorf("%d queues after the end", n)
+	c.purger.enqueue("late", parts[0].Conn.Pool())
+	if n := len(c.purger.queues); n != 0 {
+		t.Errorf("%d queues after Close", n)
 	}
 
 	parts, seen = newFakes(t, map[string]map[string]fault{"c": {"forget*": {errno: 1290}}})
 	dead := NewCommitter(slog.New(slog.NewTextHandler(io.Discard, nil)), Hooks{})
 	for i := range many {
-		dead.forget.later(strconv.Itoa(i), parts[0].Conn.Pool())
+		dead.purger.enqueue(strconv.Itoa(i), parts[0].Conn.Pool())
 	}
 	dead.Close()
 	if got := seen("c"); got != "forget*" {
-		t.Errorf("a server that refuses was asked: %s", got)
+		t.Errorf("failing server received %s, want a single attempt", got)
 	}
 
-	full := newForgetter(c)
-	full.queues[nil] = make([]string, maxForgets)
-	full.later("one more", nil)
-	if n := len(full.queues[nil]); n != maxForgets {
-		t.Errorf("%d decisions wait, want at most %d", n, maxForgets)
+	full := newDecisionPurger(c)
+	full.queues[nil] = make([]string, maxPurgeQueue)
+	full.enqueue("one more", nil)
+	if n := len(full.queues[nil]); n != maxPurgeQueue {
+		t.Errorf("%d decisions wait, want at most %d", n, maxPurgeQueue)
 	}
 }
 

@@ -18,16 +18,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Value returns the SQL text of a value: constants as they are, anything else computed by a server.
+// Value returns the SQL text of a value. Constants are returned unchanged, and a server evaluates other expressions.
 func (v *Variables) Value(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
-	if text, ok := settings.Constant(e, sql); ok {
+	if text, ok := settings.ConstantText(e, sql); ok {
 		return text, nil
 	}
 	return v.Evaluate(snap, e, sql)
 }
 
-// userValue returns the literal that a user variable is set to. Text whose meaning depends on sql_mode is read by a
-// server now.
+// userValue returns the literal to assign to a user variable. Text whose meaning depends on sql_mode is evaluated by a server immediately.
 func (v *Variables) userValue(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	switch x := e.(type) {
 	case *parse.ColumnRef:
@@ -40,20 +39,20 @@ func (v *Variables) userValue(snap *target.Snapshot, e parse.Expr, sql []byte) (
 	return v.Value(snap, e, sql)
 }
 
-// Evaluate has a server compute an expression of a statement over the session's own variables, and returns it as a literal.
+// Evaluate evaluates an expression on a server, with the session's variables substituted, and returns the result as a literal.
 func (v *Variables) Evaluate(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	text, locks, err := rewrite.Expr(e, sql, v.back.Mode, v.session.Values())
 	if err != nil {
 		return "", err
 	}
 	q := "SELECT " + text
-	reads, soils := v.look(q)
-	if reads {
+	readsTables, dirtiesConn := v.analyze(q)
+	if readsTables {
 		return v.evaluateRows(snap, q)
 	}
 	var out string
-	ask := func(ctx context.Context, c *pool.Conn) error {
-		c.Dirty = c.Dirty || soils
+	query := func(ctx context.Context, c *pool.Conn) error {
+		c.Dirty = c.Dirty || dirtiesConn
 		cols, rows, err := backend.QueryAll(ctx, c, q, 2)
 		if err != nil {
 			return err
@@ -65,67 +64,67 @@ func (v *Variables) Evaluate(snap *target.Snapshot, e parse.Expr, sql []byte) (s
 		return nil
 	}
 	if locks == rewrite.NoLocks {
-		err = v.back.OnFresh(ask)
+		err = v.back.WithPooledConn(query)
 	} else {
-		err = v.onLockHome(snap, q, locks, ask)
+		err = v.onNamedLockShard(snap, q, locks, query)
 	}
 	return out, err
 }
 
-// look says whether any SELECT of the query has a FROM, and whether others must not get its connection as it leaves it.
-func (v *Variables) look(q string) (reads, soils bool) {
+// analyze reports whether any SELECT in q has a FROM clause, and whether the connection must be reset after q.
+func (v *Variables) analyze(q string) (readsTables, dirtiesConn bool) {
 	stmt, err := parse.Parse([]byte(q), v.back.Mode)
 	if err != nil {
-		return false, true // the server says what is wrong
+		return false, true // let the server report the syntax error
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		sel, ok := n.(*parse.SelectStmt)
-		reads = reads || ok && len(sel.From) > 0
+		readsTables = readsTables || ok && len(sel.From) > 0
 		return true
 	})
-	return reads, plan.UsesOf(stmt, v.back.Mode).Soils()
+	return readsTables, plan.UsesOf(stmt, v.back.Mode).TaintsConnection()
 }
 
-// evaluateRows computes an expression that reads tables, by running it as the statement it is.
+// evaluateRows evaluates an expression that reads tables by planning and running it as a normal query.
 func (v *Variables) evaluateRows(snap *target.Snapshot, q string) (string, error) {
-	var one oneValue
+	var one singleValueSink
 	if err := v.session.Read(snap, []byte(q), &one); err != nil {
 		return "", err
 	}
 	if one.rows != 1 {
-		return "", errcode.New(errcode.BadVariableValue, "expression", fmt.Sprintf("a query of %d rows", one.rows))
+		return "", errcode.New(errcode.BadVariableValue, "expression", fmt.Sprintf("a query that returns %d rows", one.rows))
 	}
 	return one.text, nil
 }
 
-// onLockHome runs f where the named locks are, on a connection that the session keeps if f takes one. q is the query that f runs.
-func (v *Variables) onLockHome(snap *target.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error) error {
-	home, err := route.LockHome(snap)
+// onNamedLockShard runs f, which executes q, on the shard that holds the named locks. If q acquires a lock, the connection stays reserved for the session.
+func (v *Variables) onNamedLockShard(snap *target.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error) error {
+	lockShard, err := route.NamedLockShard(snap)
 	if err != nil {
 		return err
 	}
-	if locks == rewrite.TakesLock {
-		v.back.Reserve()
+	if locks == rewrite.AcquiresLock {
+		v.back.ReserveConn()
 	}
-	_, err = v.back.Locking(snap, locks).On(home, nil, exec.Query{SQL: []byte(q), Lock: true}, nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+	_, err = v.back.LockingStatement(snap, locks).WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true}, nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 		err := f(ctx, c)
 		return wire.OK{Status: c.Status()}, err
 	})
 	if err != nil {
-		return v.back.Recovered(err)
+		return v.back.HandleError(err)
 	}
 	return nil
 }
 
-// oneValue is a sink that keeps the first value as a literal.
-type oneValue struct {
+// singleValueSink stores the first value of a result as a literal.
+type singleValueSink struct {
 	col  wire.Column
 	text string
 	rows int
 }
 
 // Columns keeps the first column's type.
-func (o *oneValue) Columns(cols []wire.Column) error {
+func (o *singleValueSink) Columns(cols []wire.Column) error {
 	if len(cols) > 0 {
 		o.col = cols[0]
 	}
@@ -133,7 +132,7 @@ func (o *oneValue) Columns(cols []wire.Column) error {
 }
 
 // Row keeps the first row.
-func (o *oneValue) Row(values [][]byte) error {
+func (o *singleValueSink) Row(values [][]byte) error {
 	if o.rows++; o.rows == 1 && len(values) > 0 {
 		o.text = rewrite.Literal(o.col, values[0])
 	}
@@ -141,7 +140,7 @@ func (o *oneValue) Row(values [][]byte) error {
 }
 
 // RawRow decodes a text row and keeps it.
-func (o *oneValue) RawRow(row []byte) error {
+func (o *singleValueSink) RawRow(row []byte) error {
 	values, err := wire.ParseTextRow(row, nil)
 	if err != nil {
 		return err

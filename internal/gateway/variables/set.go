@@ -19,19 +19,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Set runs SET. Values are judged by a server: the new settings are tried on a connection, and what it refuses is the error.
+// Set runs a SET statement. It validates new settings by applying them to a server connection, and returns the server's error if they are rejected.
 func (v *Variables) Set(snap *target.Snapshot, st *parse.SetStmt, sql []byte) error {
 	switch st.Special {
 	case "":
 	case "NAMES", "CHARACTER SET":
 		next := v.system
 		if len(st.Args) > 0 {
-			if err := settings.Readable(st.Args[0]); err != nil {
+			if err := settings.CheckClientCharset(st.Args[0]); err != nil {
 				return err
 			}
 		}
 		next.SetNames(settings.NamesClause(st))
-		if err := v.try(&next); err != nil {
+		if err := v.applySettings(&next); err != nil {
 			return err
 		}
 		if len(st.Items) == 0 {
@@ -42,16 +42,16 @@ func (v *Variables) Set(snap *target.Snapshot, st *parse.SetStmt, sql []byte) er
 	case "PASSWORD", "ROLE", "DEFAULT ROLE":
 		return errcode.New(errcode.AccountManaged, "SET "+st.Special)
 	default:
-		return errcode.New(errcode.PrivilegeNeeded, "SUPER (account and role statements go to the servers' administrator)")
+		return errcode.New(errcode.PrivilegeNeeded, "SUPER (ask the server administrator to run account and role statements)")
 	}
-	ch := change{next: v.system}
+	ch := pendingSet{next: v.system}
 	for i := range st.Items {
-		if err := v.compute(&ch, snap, &st.Items[i], sql); err != nil {
+		if err := v.addAssignment(&ch, snap, &st.Items[i], sql); err != nil {
 			return err
 		}
 	}
 	if ch.changed {
-		if err := v.try(&ch.next); err != nil {
+		if err := v.applySettings(&ch.next); err != nil {
 			return err
 		}
 	}
@@ -63,15 +63,15 @@ func (v *Variables) Set(snap *target.Snapshot, st *parse.SetStmt, sql []byte) er
 	return nil
 }
 
-// change is what a SET is going to do: all values are computed before any of them takes effect.
-type change struct {
-	next    settings.Vars
-	changed bool // next differs
+// pendingSet collects the effects of a SET statement, so that all values are evaluated before any takes effect.
+type pendingSet struct {
+	next    settings.SystemVars
+	changed bool // next was modified
 	after   []func() error
 }
 
-// compute adds one assignment to a change.
-func (v *Variables) compute(ch *change, snap *target.Snapshot, it *parse.SetItem, sql []byte) error {
+// addAssignment evaluates one assignment and adds it to ch.
+func (v *Variables) addAssignment(ch *pendingSet, snap *target.Snapshot, it *parse.SetItem, sql []byte) error {
 	if !it.Var.System {
 		literal, err := v.userValue(snap, it.Value, sql)
 		if err != nil {
@@ -90,7 +90,7 @@ func (v *Variables) compute(ch *change, snap *target.Snapshot, it *parse.SetItem
 	}
 	switch name := strings.ToLower(it.Var.Name); name {
 	case "autocommit":
-		on, err := settings.Bool(name, value)
+		on, err := settings.ParseBool(name, value)
 		if err != nil {
 			return err
 		}
@@ -98,23 +98,23 @@ func (v *Variables) compute(ch *change, snap *target.Snapshot, it *parse.SetItem
 	case "transaction_mode":
 		return v.setMode(value)
 	case "last_insert_id", "identity":
-		n, _ := strconv.ParseUint(value, 10, 64) // 0 for what is no number
+		n, _ := strconv.ParseUint(value, 10, 64) // 0 if not numeric
 		ch.after = append(ch.after, func() error { v.session.SetLastInsertID(n); return nil })
 	case "wait_timeout":
-		limit, err := idleLimit(value, v.cfg.IdleTimeout)
+		limit, err := parseWaitTimeout(value, v.cfg.IdleTimeout)
 		if err != nil {
 			return err
 		}
-		ch.after = append(ch.after, func() error { v.me.SetIdleLimit(limit); return nil })
+		ch.after = append(ch.after, func() error { v.client.SetIdleTimeout(limit); return nil })
 	case "insert_id":
-		return errcode.New(errcode.Unsupported, "SET insert_id", "give the id in the INSERT itself")
+		return errcode.New(errcode.Unsupported, "SET insert_id", "specify the id in the INSERT statement")
 	case "sql_log_bin", "gtid_next", "pseudo_slave_mode", "pseudo_replica_mode", "server_id":
 		return errcode.New(errcode.PrivilegeNeeded, "SUPER")
 	case "character_set_client":
 		if strings.HasSuffix(value, "'") {
-			value = "'" + rewrite.Unquote(value, v.back.Mode) + "'" // what a server has computed may come as hexadecimal digits
+			value = "'" + rewrite.Unquote(value, v.back.Mode) + "'" // an evaluated value may be a hex literal
 		}
-		if err := settings.Readable(value); err != nil {
+		if err := settings.CheckClientCharset(value); err != nil {
 			return err
 		}
 		ch.next.Set(name, value)
@@ -129,8 +129,8 @@ func (v *Variables) compute(ch *change, snap *target.Snapshot, it *parse.SetItem
 	return nil
 }
 
-// idleLimit reads a value of wait_timeout: seconds, from 1 to a year. The gateway keeps to it, no server is told.
-func idleLimit(value string, byDefault time.Duration) (time.Duration, error) {
+// parseWaitTimeout parses wait_timeout in seconds and clamps it to between one second and one year. The gateway enforces it and does not send it to servers.
+func parseWaitTimeout(value string, byDefault time.Duration) (time.Duration, error) {
 	if value == "" {
 		return byDefault, nil
 	}
@@ -142,8 +142,8 @@ func idleLimit(value string, byDefault time.Duration) (time.Duration, error) {
 	return time.Duration(min(max(n, 1), year)) * time.Second, nil
 }
 
-// try makes the settings the session's, if a server accepts them.
-func (v *Variables) try(next *settings.Vars) error {
+// applySettings makes next the session's settings if a server accepts them.
+func (v *Variables) applySettings(next *settings.SystemVars) error {
 	to := v.cfg.Settings.Intern(next)
 	if to == v.back.Settings {
 		v.system = *next
@@ -153,7 +153,7 @@ func (v *Variables) try(next *settings.Vars) error {
 	modeChanged := next.Value("sql_mode") != v.system.Value("sql_mode")
 	old := v.back.Settings
 	v.back.Settings = to
-	err := v.back.OnFresh(func(ctx context.Context, c *pool.Conn) error {
+	err := v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
 		if !modeChanged {
 			return nil
 		}
@@ -168,27 +168,27 @@ func (v *Variables) try(next *settings.Vars) error {
 		return err
 	}
 	if modeChanged {
-		v.back.Mode = settings.Lexical(v.back.Mode, sqlMode)
+		v.back.Mode = settings.ApplySQLMode(v.back.Mode, sqlMode)
 		if next.Value("sql_mode") != "" {
 			if !v.cfg.MariaDB {
-				sqlMode = lasting(sqlMode)
+				sqlMode = portableSQLMode(sqlMode)
 			}
-			next.Set("sql_mode", rewrite.String(sqlMode)) // the computed form: it may have named the old value
+			next.Set("sql_mode", rewrite.String(sqlMode)) // store the result: the expression may refer to the old value
 		}
 	}
 	before := v.system
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
-	return v.back.Change(before.ChangeSQL(next))
+	return v.back.ApplySettings(before.ChangeSQL(next))
 }
 
-// lasting leaves out of an sql_mode of MySQL 5.7 what newer servers refuse: the session may go on there.
-func lasting(mode string) string {
+// portableSQLMode removes MySQL 5.7 modes that newer servers reject, because the session may later run on a newer server.
+func portableSQLMode(mode string) string {
 	words := strings.Split(mode, ",")
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "NO_AUTO_CREATE_USER" }), ",")
 }
 
-// setAutocommit follows the server: switching it on commits, switching it off leaves an open transaction as it is.
+// setAutocommit behaves as MySQL does: enabling autocommit commits, and disabling it leaves an open transaction unchanged.
 func (v *Variables) setAutocommit(on bool) error {
 	if on == v.back.Tx.Autocommit {
 		return nil
@@ -207,10 +207,10 @@ func (v *Variables) setAutocommit(on bool) error {
 	v.back.Tx.Autocommit = on
 	v.system = next
 	v.back.Settings = v.cfg.Settings.Intern(&next)
-	return v.back.Change(sql)
+	return v.back.ApplySettings(sql)
 }
 
-// setMode changes how transactions over shards are committed.
+// setMode sets transaction_mode, which controls how multi-shard transactions commit.
 func (v *Variables) setMode(value string) error {
 	if v.back.Tx.Open() {
 		return errcode.New(errcode.TxnStateChange)
@@ -245,5 +245,5 @@ func (v *Variables) setTransaction(st *parse.SetStmt) error {
 	}
 	next := v.system
 	next.SetTransaction(st.Args, v.cfg.MariaDB)
-	return v.try(&next)
+	return v.applySettings(&next)
 }

@@ -1,7 +1,6 @@
-// Package variables is what a client sets in its session: system variables, with the settings of the server connections that
-// follow from them, user variables, and the values that a server computes for both.
+// Package variables implements SET and stores a session's system and user variables. Servers evaluate expressions and validate values.
 //
-// It judges no value (a server does), knows no statement but SET, and answers no client.
+// System variables are stored as differences from a new connection's defaults and rendered as a single SET statement. These settings are interned, so that sessions with equal variables can share pooled connections.
 package variables
 
 import (
@@ -20,52 +19,51 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/target"
 )
 
-// Config is the same for all sessions of a gateway. Immutable.
+// Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
-	Settings    *settings.Table
-	MaxUser     int           // user variables of one session
-	IdleTimeout time.Duration // wait_timeout when it has its default; 0: none
-	MariaDB     bool          // the family of the servers
+	Settings    *settings.SettingsTable
+	MaxUser     int           // maximum user variables per session
+	IdleTimeout time.Duration // default wait_timeout; 0 means none
+	MariaDB     bool          // the servers' flavor
 }
 
-// Session is the rest of the session, as far as SET concerns it.
+// Session is the part of the client session that SET needs.
 type Session interface {
-	// Values are what the session knows of itself, for expressions that ask for it.
+	// Values returns the session state that expressions can refer to.
 	Values() *rewrite.Values
-	// Read runs a query of tables within the user's rights and hands its rows to a sink.
+	// Read runs a query with the user's permissions and sends its rows to sink.
 	Read(snap *target.Snapshot, sql []byte, sink exec.Sink) error
-	// SetLastInsertID makes n what LAST_INSERT_ID() is.
+	// SetLastInsertID sets the value of LAST_INSERT_ID().
 	SetLastInsertID(n uint64)
 }
 
-// Variables are those of one session. Their methods are called by the session's goroutine. System variables are kept as
-// the settings of the session's backend.
+// Variables holds one session's variables. Only the session's goroutine may use it. System variables are mirrored in the settings of the session's backend.
 type Variables struct {
 	cfg     *Config
 	session Session
 	back    *backend.Backend
-	me      *clients.Client
-	system  settings.Vars
+	client  *clients.Client
+	system  settings.SystemVars
 	user    map[string]string // lower-case name to SQL literal
-	bytes   budget.Hoard      // of user
+	bytes   budget.Retained   // memory used by user variables
 }
 
-// freeBytes is how much the user variables of a session may have before they count against the gateway's memory.
-const freeBytes = 64 << 10
+// unreservedBytes is the size that a session's user variables may reach before they count against the gateway's memory budget.
+const unreservedBytes = 64 << 10
 
-// New makes the variables of a session that has set none.
-func New(cfg *Config, session Session, back *backend.Backend, me *clients.Client) *Variables {
-	return &Variables{cfg: cfg, session: session, back: back, me: me, bytes: budget.NewHoard(&back.Memory, freeBytes)}
+// New creates an empty set of session variables.
+func New(cfg *Config, session Session, back *backend.Backend, client *clients.Client) *Variables {
+	return &Variables{cfg: cfg, session: session, back: back, client: client, bytes: budget.NewRetained(&back.Memory, unreservedBytes)}
 }
 
-// Reset forgets all variables. names is the clause of SET that has the effect of the client's handshake, "" for none.
+// Reset clears all variables. names is the SET clause for the character set in the client's handshake, or "".
 func (v *Variables) Reset(names string, ignoreSpace bool) {
 	for name, literal := range v.user {
-		v.bytes.Drop(len(name) + len(literal))
+		v.bytes.Remove(len(name) + len(literal))
 	}
 	v.user = nil
-	v.me.SetIdleLimit(v.cfg.IdleTimeout)
-	v.system = settings.Vars{}
+	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
+	v.system = settings.SystemVars{}
 	v.system.SetNames(names)
 	if ignoreSpace {
 		v.system.Set("sql_mode", "concat(@@sql_mode,',IGNORE_SPACE')")
@@ -73,7 +71,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	v.back.Settings = v.cfg.Settings.Intern(&v.system)
 }
 
-// User returns the user variables: lower-case name to SQL literal. They are read only, and valid until the next change.
+// User returns a map from lower-case user variable names to SQL literals. It must not be modified and is valid until the next change.
 func (v *Variables) User() map[string]string { return v.user }
 
 // SetUser sets a user variable to an SQL literal.
@@ -90,14 +88,14 @@ func (v *Variables) SetUser(name, literal string) error {
 		return err
 	}
 	if ok {
-		v.bytes.Drop(len(name) + len(old))
+		v.bytes.Remove(len(name) + len(old))
 	}
 	v.user[name] = literal
 	return nil
 }
 
-// Push is the statement that gives a connection those of the user variables that are set, "" if none is.
-func (v *Variables) Push(names ...string) string {
+// PushSQL returns the SET statement that copies the named user variables to a connection. It skips unset variables and returns "" if all are unset.
+func (v *Variables) PushSQL(names ...string) string {
 	var sets []string
 	for _, name := range names {
 		if literal, ok := v.user[name]; ok {
@@ -110,7 +108,7 @@ func (v *Variables) Push(names ...string) string {
 	return "SET " + strings.Join(sets, ", ")
 }
 
-// Pull sets user variables to what they are on a connection.
+// Pull reads the named user variables from a connection into the session.
 func (v *Variables) Pull(ctx context.Context, c *pool.Conn, names []string) error {
 	if len(names) == 0 {
 		return nil

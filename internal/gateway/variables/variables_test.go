@@ -17,29 +17,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// session is the rest of a session that has no server.
-type session struct{ lastID uint64 }
+// fakeSession is a Session without servers.
+type fakeSession struct{ lastID uint64 }
 
-func (s *session) Values() *rewrite.Values { return &rewrite.Values{} }
-func (s *session) Read(*target.Snapshot, []byte, exec.Sink) error {
+func (s *fakeSession) Values() *rewrite.Values { return &rewrite.Values{} }
+func (s *fakeSession) Read(*target.Snapshot, []byte, exec.Sink) error {
 	return errcode.New(errcode.NotReady, "no server")
 }
-func (s *session) SetLastInsertID(n uint64) { s.lastID = n }
-func (s *session) Kill(bool)                {}
-func (s *session) TimeOut(time.Duration)    {}
+func (s *fakeSession) SetLastInsertID(n uint64) { s.lastID = n }
+func (s *fakeSession) Kill(bool)                {}
+func (s *fakeSession) TimeOut(time.Duration)    {}
 
-// variables are those of a session without any server: what only a server could judge fails.
-func variables(t *testing.T) (*Variables, *session) {
+// newTestVariables returns variables for a session without servers, so any SET that needs a server fails.
+func newTestVariables(t *testing.T) (*Variables, *fakeSession) {
 	t.Helper()
-	s := &session{}
+	s := &fakeSession{}
 	back := backend.New(t.Context(), &backend.Config{}, 1, &route.Scope{})
-	v := New(&Config{Settings: settings.NewTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back, clients.New().Add(1, s))
+	v := New(&Config{Settings: settings.NewSettingsTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back, clients.New().Add(1, s))
 	back.Reset()
 	v.Reset("", false)
 	return v, s
 }
 
-func set(t *testing.T, v *Variables, sql string) error {
+func runSet(t *testing.T, v *Variables, sql string) error {
 	t.Helper()
 	stmt, err := parse.Parse([]byte(sql), parse.Mode{})
 	if err != nil {
@@ -49,30 +49,30 @@ func set(t *testing.T, v *Variables, sql string) error {
 }
 
 func TestSetNeedsNoServer(t *testing.T) {
-	v, s := variables(t)
+	v, s := newTestVariables(t)
 	for _, sql := range []string{
 		"SET @A = 1, @b = 'x'", "SET @a = -2", "SET last_insert_id = 77", "SET wait_timeout = 30", "SET autocommit = 0",
 		"SET transaction_mode = 'single'", "SET TRANSACTION READ ONLY",
 	} {
-		if err := set(t, v, sql); err != nil {
+		if err := runSet(t, v, sql); err != nil {
 			t.Errorf("%s: %v", sql, err)
 		}
 	}
-	if got := v.Push("a", "b", "c"); got != "SET @`a` = -2, @`b` = 'x'" {
+	if got := v.PushSQL("a", "b", "c"); got != "SET @`a` = -2, @`b` = 'x'" {
 		t.Errorf("the user variables are %s", got)
 	}
-	if got := v.Push("c"); got != "" {
+	if got := v.PushSQL("c"); got != "" {
 		t.Errorf("a variable that is not set is pushed: %s", got)
 	}
-	if s.lastID != 77 || v.me.IdleLimit() != 30*time.Second || v.back.Tx.Autocommit || v.back.Tx.Mode != txn.Single {
-		t.Errorf("last id %d, idle limit %v, autocommit %v, mode %v", s.lastID, v.me.IdleLimit(), v.back.Tx.Autocommit, v.back.Tx.Mode)
+	if s.lastID != 77 || v.client.IdleTimeout() != 30*time.Second || v.back.Tx.Autocommit || v.back.Tx.Mode != txn.Single {
+		t.Errorf("last id %d, idle limit %v, autocommit %v, mode %v", s.lastID, v.client.IdleTimeout(), v.back.Tx.Autocommit, v.back.Tx.Mode)
 	}
 	if sql := v.back.Settings.SQL; !strings.Contains(sql, "autocommit = 0") {
-		t.Errorf("connections are brought into %s", sql)
+		t.Errorf("connection settings are %s", sql)
 	}
 	v.Reset("NAMES 'latin1'", true)
-	if len(v.User()) != 0 || v.me.IdleLimit() != time.Hour || v.back.Settings.SQL != "SET NAMES 'latin1', SESSION sql_mode = concat(@@sql_mode,',IGNORE_SPACE')" {
-		t.Errorf("after a reset: %v, %v, %s", v.User(), v.me.IdleLimit(), v.back.Settings.SQL)
+	if len(v.User()) != 0 || v.client.IdleTimeout() != time.Hour || v.back.Settings.SQL != "SET NAMES 'latin1', SESSION sql_mode = concat(@@sql_mode,',IGNORE_SPACE')" {
+		t.Errorf("after a reset: %v, %v, %s", v.User(), v.client.IdleTimeout(), v.back.Settings.SQL)
 	}
 }
 
@@ -86,8 +86,8 @@ func TestSetRefused(t *testing.T) {
 		"SET transaction_mode = 'maybe'":   errcode.BadVariableValue,
 		"SET @a = 1, @b = 1, @c = 1":       errcode.StatementLimit,
 	} {
-		v, _ := variables(t)
-		err := set(t, v, sql)
+		v, _ := newTestVariables(t)
+		err := runSet(t, v, sql)
 		if e, ok := errcode.Of(err); !ok || e.Code() != want {
 			t.Errorf("%s: %v, want code %d", sql, err, want)
 		}
@@ -96,20 +96,20 @@ func TestSetRefused(t *testing.T) {
 
 // A SET computes all values before the first of them takes effect.
 func TestSetAllOrNothing(t *testing.T) {
-	v, s := variables(t)
-	if err := set(t, v, "SET @a = 1, last_insert_id = 5, wait_timeout = 7, autocommit = 'maybe'"); err == nil {
-		t.Fatal("autocommit takes any value")
+	v, s := newTestVariables(t)
+	if err := runSet(t, v, "SET @a = 1, last_insert_id = 5, wait_timeout = 7, autocommit = 'maybe'"); err == nil {
+		t.Fatal("an invalid autocommit value was accepted")
 	}
-	if len(v.User()) != 0 || s.lastID != 0 || v.me.IdleLimit() != time.Hour {
-		t.Errorf("a SET that failed has set %v, %d, %v", v.User(), s.lastID, v.me.IdleLimit())
+	if len(v.User()) != 0 || s.lastID != 0 || v.client.IdleTimeout() != time.Hour {
+		t.Errorf("a SET that failed has set %v, %d, %v", v.User(), s.lastID, v.client.IdleTimeout())
 	}
 }
 
-func TestIdleLimit(t *testing.T) {
+func TestParseWaitTimeout(t *testing.T) {
 	for value, want := range map[string]time.Duration{
 		"": time.Minute, "30": 30 * time.Second, "0": time.Second, "-5": time.Second, "99999999": 365 * 24 * time.Hour, "'x'": -1, "1.5": -1,
 	} {
-		got, err := idleLimit(value, time.Minute)
+		got, err := parseWaitTimeout(value, time.Minute)
 		if err != nil {
 			got = -1
 		}

@@ -1,7 +1,6 @@
-// Package apply writes changes into a target, each exactly once: rows, and the position of the stream that they came by, in one transaction. Who has lost
-// the stream to somebody else, or whose stream was removed, is refused by the target itself.
+// Package applier applies changes to a target exactly once. It commits the rows and the stream position in one transaction. The target itself rejects a writer whose stream has a new owner or was removed.
 //
-// It decides neither which rows belong to the target nor when to write. It tries nothing again: after an error the position says what was written.
+// The caller routes rows and recovers from errors. After an error, the stored position shows what was committed.
 package apply
 
 import (
@@ -23,110 +22,109 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// statementBytes is about how long a statement gets: long enough that its own cost does not matter. Servers take longer ones, and are slower with them.
-const statementBytes = 64 << 10
+// maxStatementBytes is the approximate size limit of a statement. At this size the per-statement overhead is negligible. Servers accept longer statements but run them more slowly.
+const maxStatementBytes = 64 << 10
 
 const (
-	// aheadRows is from how many rows on it is worth to write them on several sessions.
-	aheadRows = 1000
-	// tries is how often rows are written that another session or stream has stood in the way of, which the server says with errDeadlock, or with errDuplicate where a REPLACE has
-	// found a row that was gone when it was to be replaced.
-	tries, errDeadlock, errDuplicate = 10, 1213, 1062
-	// errNoTable and errNoDatabase are the servers' answers if what is to be emptied is not there.
+	// minParallelRows is the minimum number of copied rows for which several sessions are used.
+	minParallelRows = 1000
+	// maxAttempts limits the attempts to write rows that contend with another session or stream. The server reports contention as errDeadlock, or as errDuplicate if a row that REPLACE found was deleted before it could be replaced.
+	maxAttempts, errDeadlock, errDuplicate = 10, 1213, 1062
+	// errNoTable and errNoDatabase are the server errors for a missing table or database.
 	errNoTable, errNoDatabase = 1146, 1049
-	// errNoKey is theirs for an index that is not there, errRange for a generated value that does not fit, errCheck and errCheckMariaDB for a row that violates a CHECK constraint.
+	// errNoKey reports a missing index, and errRange a generated value that is out of range. errCheck and errCheckMariaDB report a CHECK constraint violation.
 	errNoKey, errRange, errCheck, errCheckMariaDB = 1176, 1690, 3819, 4025
 )
 
-// ErrSuperseded says that the stream belongs to somebody else by now, or is no more.
-var ErrSuperseded = errors.New("the stream belongs to somebody else, or was removed")
+// ErrSuperseded indicates that the stream has a new owner or was removed.
+var ErrSuperseded = errors.New("the stream has a new owner or was removed")
 
-// Session are the statements that prepare a session for writing: what the source has accepted is accepted, also in another order. Foreign keys do nothing here, so what they did
-// on the source must come by the stream: before MySQL 9.6, and with MariaDB, ON DELETE CASCADE and its like are not in it, and such tables can't be followed.
-func Session() []string {
-	return append(move.Session(), "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",
+// SessionSQL returns the statements that initialize a write session. The session accepts any row that the source accepted, in any order.
+//
+// Foreign key checks are off, so cascaded changes must come from the binlog. MariaDB and MySQL before 9.6 do not log the effects of ON DELETE CASCADE and similar actions, so such tables cannot be streamed from them.
+func SessionSQL() []string {
+	return append(move.SessionSQL(), "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",
 		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 }
 
-// Writer writes one stream into one target, for one goroutine at a time; only Ping may be called besides. The connection must have FoundRows and Session.
+// Writer applies one stream to one target. Only Ping may be called concurrently with other methods. The connection must use FoundRows and be initialized with SessionSQL.
 type Writer struct {
-	// Lanes are further sessions on the same server, prepared alike, for WriteAll. And with them the rows that were read from the source are written ahead, in transactions of their own: after a
-	// failure the target has rows of which its position does not know, and which the same stream, or its successor, writes again, as they are by then.
-	Lanes []*client.Conn
-	// Unnoted says that nobody will ask which rows are in doubt.
-	Unnoted bool
+	// ExtraConns holds additional sessions on the same server, initialized in the same way. WriteAll uses them. If there are any, copied rows are also written in advance in separate transactions. After a failure the target can therefore hold rows beyond its saved progress. The resumed stream overwrites them with their current values.
+	ExtraConns []*client.Conn
+	// SkipConflictKeys disables the recording of conflict keys, for workflows that never read them.
+	SkipConflictKeys bool
 
 	conn  *client.Conn
 	id    string
 	epoch uint64
-	// open says that Part has left a transaction open.
-	open bool
-	// writing and leading are locked while conn and the lanes are in use.
-	writing, leading sync.Mutex
-	// gaveUp is when a run has last waited in vain for its turn, by the timer that after gives.
-	gaveUp atomic.Pointer[time.Time]
-	after  func(time.Duration) <-chan time.Time
+	// inTxn is true if WritePartial has left a transaction open.
+	inTxn bool
+	// connMu and extraConnsMu are held while conn and ExtraConns are in use.
+	connMu, extraConnsMu sync.Mutex
+	// lastOrderTimeout is when a group last timed out waiting for its predecessor to commit. after creates the timer for that wait.
+	lastOrderTimeout atomic.Pointer[time.Time]
+	after            func(time.Duration) <-chan time.Time
 }
 
-// Newest returns the epoch of a stream's owner. ErrSuperseded says that the stream is no more.
-func Newest(ctx context.Context, conn *client.Conn, id string) (uint64, error) {
-	_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+// CurrentEpoch returns the epoch of a stream's owner. It returns ErrSuperseded if the stream does not exist.
+func CurrentEpoch(ctx context.Context, conn *client.Conn, id string) (uint64, error) {
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 	if err != nil {
-		return 0, fmt.Errorf("read the epoch of the stream %s: %w", id, err)
+		return 0, fmt.Errorf("read epoch of stream %s: %w", id, err)
 	}
 	if len(rows) != 1 {
-		return 0, fmt.Errorf("read the epoch of the stream %s: %w", id, ErrSuperseded)
+		return 0, fmt.Errorf("read epoch of stream %s: %w", id, ErrSuperseded)
 	}
 	return strconv.ParseUint(rows[0][0].String(), 10, 64)
 }
 
-// Take takes a stream over in an epoch, which must be newer than that of its owner, and returns the position and the progress that were written last.
-func Take(ctx context.Context, conn *client.Conn, id string, epoch uint64) (w *Writer, position, progress string, err error) {
-	ok, err := conn.Exec(ctx, move.TakeStream(id, epoch))
+// Acquire takes ownership of a stream and returns its last committed position and progress. epoch must be newer than that of the current owner.
+func Acquire(ctx context.Context, conn *client.Conn, id string, epoch uint64) (w *Writer, position, progress string, err error) {
+	ok, err := conn.Exec(ctx, move.AcquireStreamSQL(id, epoch))
 	if err != nil {
-		return nil, "", "", fmt.Errorf("take over the stream %s: %w", id, err)
+		return nil, "", "", fmt.Errorf("acquire stream %s: %w", id, err)
 	}
 	if ok.Affected != 1 {
-		return nil, "", "", fmt.Errorf("take over the stream %s in epoch %d: %w", id, epoch, ErrSuperseded)
+		return nil, "", "", fmt.Errorf("acquire stream %s in epoch %d: %w", id, epoch, ErrSuperseded)
 	}
-	_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 	if err != nil {
-		return nil, "", "", fmt.Errorf("read the position of the stream %s: %w", id, err)
+		return nil, "", "", fmt.Errorf("read position of stream %s: %w", id, err)
 	}
 	if len(rows) != 1 || rows[0][0].String() != strconv.FormatUint(epoch, 10) {
-		return nil, "", "", fmt.Errorf("read the position of the stream %s: %w", id, ErrSuperseded)
+		return nil, "", "", fmt.Errorf("read position of stream %s: %w", id, ErrSuperseded)
 	}
 	return &Writer{conn: conn, id: id, epoch: epoch, after: time.After}, rows[0][1].String(), rows[0][2].String(), nil
 }
 
-// Drop removes a stream, so that whoever still runs it is refused.
-func Drop(ctx context.Context, conn *client.Conn, id string) error {
-	for left := true; left; { // there may be many: not all in one transaction
-		ok, err := conn.Exec(ctx, move.DropDoubts(id))
+// DropStream removes a stream, which also fences its owner.
+func DropStream(ctx context.Context, conn *client.Conn, id string) error {
+	for left := true; left; { // delete in batches to keep transactions small
+		ok, err := conn.Exec(ctx, move.DropConflictsSQL(id))
 		if err != nil {
-			return fmt.Errorf("remove the stream %s: %w", id, err)
+			return fmt.Errorf("remove stream %s: %w", id, err)
 		}
 		left = ok.Affected > 0
 	}
-	if _, err := conn.Exec(ctx, move.DropStream(id)); err != nil {
-		return fmt.Errorf("remove the stream %s: %w", id, err)
+	if _, err := conn.Exec(ctx, move.DropStreamSQL(id)); err != nil {
+		return fmt.Errorf("remove stream %s: %w", id, err)
 	}
 	return nil
 }
 
-// Stop takes a stream from whoever has it, without giving it to anybody.
-func Stop(ctx context.Context, conn *client.Conn, id string) error {
-	if _, err := conn.Exec(ctx, move.StopStream(id)); err != nil {
-		return fmt.Errorf("stop the stream %s: %w", id, err)
+// StopStream fences the owner of a stream without assigning a new one.
+func StopStream(ctx context.Context, conn *client.Conn, id string) error {
+	if _, err := conn.Exec(ctx, move.StopStreamSQL(id)); err != nil {
+		return fmt.Errorf("stop stream %s: %w", id, err)
 	}
 	return nil
 }
 
-// Remove takes tables away from a database, those in drop, and the rows of those in empty. What is not there is no error, so that it may be done again.
-func Remove(ctx context.Context, conn *client.Conn, database string, drop, empty []string) error {
-	for _, sql := range move.Remove(database, drop, empty) {
+// RemoveTables drops and truncates the given tables. It ignores missing tables, so it is idempotent.
+func RemoveTables(ctx context.Context, conn *client.Conn, database string, drop, truncate []string) error {
+	for _, sql := range move.RemoveTablesSQL(database, drop, truncate) {
 		_, err := conn.Exec(ctx, sql)
-		if answer, ok := errors.AsType[*wire.MySQLError](err); ok && (answer.Errno == errNoTable || answer.Errno == errNoDatabase) {
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 			continue
 		}
 		if err != nil {
@@ -136,15 +134,15 @@ func Remove(ctx context.Context, conn *client.Conn, database string, drop, empty
 	return nil
 }
 
-// Retire gives tables of a database the names that move.Retired has for them, and opens them if they were closed. What is not there is no error, so that it may be done again.
-func Retire(ctx context.Context, conn *client.Conn, database string, tables []string) error {
+// RetireTables renames tables to their move.RetiredName and removes their write blocks. It ignores missing tables, so it is idempotent.
+func RetireTables(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	for _, table := range tables {
-		there, err := Has(ctx, conn, database, table)
-		if err == nil && there {
-			_, err = conn.Exec(ctx, move.Retire(database, table))
+		exists, err := TableExists(ctx, conn, database, table)
+		if err == nil && exists {
+			_, err = conn.Exec(ctx, move.RetireTableSQL(database, table))
 		}
 		if err == nil {
-			err = Open(ctx, conn, database, table) // triggers keep their names
+			err = UnblockWrites(ctx, conn, database, table) // triggers keep their names
 		}
 		if err != nil {
 			return fmt.Errorf("rename table %s: %w", table, err)
@@ -153,122 +151,122 @@ func Retire(ctx context.Context, conn *client.Conn, database string, tables []st
 	return nil
 }
 
-// Has says whether a database has a table or a view of a name.
-func Has(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
-	_, err := conn.Exec(ctx, move.Touch(database, table))
-	if answer, ok := errors.AsType[*wire.MySQLError](err); ok && (answer.Errno == errNoTable || answer.Errno == errNoDatabase) {
+// TableExists reports whether a database has a table or view with the given name.
+func TableExists(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
+	_, err := conn.Exec(ctx, move.ProbeTableSQL(database, table))
+	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// Open lets a table be written to again that gate.Close has closed. One that is open, or gone, is no error.
-func Open(ctx context.Context, conn *client.Conn, database, table string) error {
-	// Whoever waits for the table's lock makes all others wait who want to use the table.
-	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"}, gate.Open(database, table)...) {
+// UnblockWrites removes the write block created by move.BlockWritesSQL. It succeeds if the table is not blocked or does not exist.
+func UnblockWrites(ctx context.Context, conn *client.Conn, database, table string) error {
+	// A session that waits for the metadata lock blocks all other users of the table, so keep the wait short.
+	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"}, gate.UnblockWritesSQL(database, table)...) {
 		_, err := conn.Exec(ctx, sql)
-		if answer, ok := errors.AsType[*wire.MySQLError](err); ok && (answer.Errno == errNoTable || answer.Errno == errNoDatabase) {
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("open table %s: %w", table, err)
+			return fmt.Errorf("unblock writes to table %s: %w", table, err)
 		}
 	}
 	return nil
 }
 
-// Write writes what batches come to, the position behind them, and the progress, all or nothing, but for rows that were written ahead. After an error that is not the server's own about a
-// statement the connection is broken, and nobody knows which of the two: Take says it.
+// Write commits the batches, the position and the progress atomically. Only copied rows may be committed earlier (see ExtraConns). After any error other than a statement error from the server, the connection is broken and the outcome is unknown. Call Acquire to find out.
 func (w *Writer) Write(ctx context.Context, batches []*move.Batch, position, progress string) error {
 	return w.write(ctx, batches, position, progress, false)
 }
 
-// Alone waits until no other stream of the movement writes a transaction in parts to this target, and keeps them from it until the Write that ends this writer's own. Who writes to several
-// targets calls it for all before the first Part, in the same order as others: else each of two streams may lock on one target what the other waits for on another one, which no server sees.
-func (w *Writer) Alone(ctx context.Context) error {
-	w.writing.Lock()
-	defer w.writing.Unlock()
-	_, rows, err := w.conn.QueryAll(ctx, move.AloneStream(w.id))
+// LockStreams waits until no other stream of the movement has a partial transaction open on this target. It excludes such transactions until Write ends this writer's own.
+//
+// A caller with several targets must lock all of them before the first WritePartial, in the same order as other streams. Otherwise two streams can deadlock across targets, which no server can detect.
+func (w *Writer) LockStreams(ctx context.Context) error {
+	w.connMu.Lock()
+	defer w.connMu.Unlock()
+	_, rows, err := w.conn.QueryAll(ctx, move.LockStreamsSQL(w.id))
 	if err == nil && rows[0][0].String() != "1" {
-		err = errors.New("the server did not give the lock")
+		err = errors.New("the server did not grant the lock")
 	}
 	if err != nil {
-		return fmt.Errorf("wait for large transactions of other streams than %s: %w", w.id, err)
+		return fmt.Errorf("stream %s: wait for large transactions of other streams: %w", w.id, err)
 	}
 	return nil
 }
 
-// Part is Write without the commit: what it has written stays when the next Write succeeds, and after an error all of it is gone. It is for what is too large for one call.
-func (w *Writer) Part(ctx context.Context, batches []*move.Batch, position, progress string) error {
+// WritePartial is like Write but does not commit. The next successful Write commits the changes, and an error rolls all of them back. Use it for transactions that are too large for one call.
+func (w *Writer) WritePartial(ctx context.Context, batches []*move.Batch, position, progress string) error {
 	return w.write(ctx, batches, position, progress, true)
 }
 
-func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, progress string, part bool) error {
-	w.writing.Lock()
-	defer w.writing.Unlock()
-	err := w.ahead(ctx, batches)
+func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, progress string, partial bool) error {
+	w.connMu.Lock()
+	defer w.connMu.Unlock()
+	err := w.writeCopiedRows(ctx, batches)
 	if err == nil {
-		err = w.txn(ctx, w.conn, batches, part, w.moved(ctx, w.conn, position, progress))
+		err = w.runTxn(ctx, w.conn, batches, partial, w.advanceFunc(ctx, w.conn, position, progress))
 	}
-	if err == nil && w.open && !part {
-		_, err = w.conn.Exec(ctx, move.LeaveStreams(w.id))
+	if err == nil && w.inTxn && !partial {
+		_, err = w.conn.Exec(ctx, move.UnlockStreamsSQL(w.id))
 	}
-	w.open = part && err == nil
+	w.inTxn = partial && err == nil
 	if err != nil {
-		return fmt.Errorf("write to the stream %s: %w", w.id, err)
+		return fmt.Errorf("write to stream %s: %w", w.id, err)
 	}
 	return nil
 }
 
-// moved is what writes a position, if the stream is still this writer's. It locks the stream's row: nobody takes it over while the rest is written.
-func (w *Writer) moved(ctx context.Context, conn *client.Conn, position, progress string) func() (mine bool, err error) {
+// advanceFunc returns a function that saves the position if this writer still owns the stream. The update locks the stream's row, so ownership cannot change during the transaction.
+func (w *Writer) advanceFunc(ctx context.Context, conn *client.Conn, position, progress string) func() (owned bool, err error) {
 	return func() (bool, error) {
-		ok, err := conn.Exec(ctx, move.MoveStream(w.id, w.epoch, position, progress))
+		ok, err := conn.Exec(ctx, move.AdvanceStreamSQL(w.id, w.epoch, position, progress))
 		return ok.Affected == 1, err
 	}
 }
 
-// Ping keeps those sessions that have nothing to do: all if nothing happens on the stream, and the lanes while a large transaction is written.
+// Ping keeps idle sessions alive. These are all sessions if the stream is idle, and ExtraConns during a large transaction.
 func (w *Writer) Ping(ctx context.Context) error {
-	return cmp.Or(w.ping(ctx, &w.writing, w.conn), w.ping(ctx, &w.leading, w.Lanes...))
+	return cmp.Or(w.ping(ctx, &w.connMu, w.conn), w.ping(ctx, &w.extraConnsMu, w.ExtraConns...))
 }
 
-func (w *Writer) ping(ctx context.Context, used *sync.Mutex, conns ...*client.Conn) error {
-	if !used.TryLock() {
+func (w *Writer) ping(ctx context.Context, mu *sync.Mutex, conns ...*client.Conn) error {
+	if !mu.TryLock() {
 		return nil
 	}
-	defer used.Unlock()
+	defer mu.Unlock()
 	for _, c := range conns {
 		if _, err := c.Exec(ctx, "DO 0"); err != nil {
-			return fmt.Errorf("keep a session of the stream %s: %w", w.id, err)
+			return fmt.Errorf("ping session of stream %s: %w", w.id, err)
 		}
 	}
 	return nil
 }
 
-// ahead writes the rows that were read, if they are worth it.
-func (w *Writer) ahead(ctx context.Context, batches []*move.Batch) error {
+// writeCopiedRows writes the copied rows in parallel, in separate transactions, if there are enough of them.
+func (w *Writer) writeCopiedRows(ctx context.Context, batches []*move.Batch) error {
 	rows := 0
 	for _, b := range batches {
-		rows += b.Filled()
+		rows += b.CopiedRows()
 	}
-	if len(w.Lanes) == 0 || rows < aheadRows || w.open { // the open transaction has locked the stream's row
+	if len(w.ExtraConns) == 0 || rows < minParallelRows || w.inTxn { // the open transaction has locked the stream's row
 		return nil
 	}
-	w.leading.Lock()
-	defer w.leading.Unlock()
-	conns := append([]*client.Conn{w.conn}, w.Lanes...)
+	w.extraConnsMu.Lock()
+	defer w.extraConnsMu.Unlock()
+	conns := append([]*client.Conn{w.conn}, w.ExtraConns...)
 	shares := make([][]*move.Batch, len(conns))
 	for _, b := range batches {
-		for i, s := range b.Share(len(conns)) {
+		for i, s := range b.SplitCopied(len(conns)) {
 			shares[i] = append(shares[i], s)
 		}
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	for i, conn := range conns {
 		g.Go(func() error {
-			return w.txn(ctx, conn, shares[i], false, func() (bool, error) {
-				_, rows, err := conn.QueryAll(ctx, move.HoldStream(w.id, w.epoch))
+			return w.runTxn(ctx, conn, shares[i], false, func() (bool, error) {
+				_, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(w.id, w.epoch))
 				return len(rows) == 1, err
 			})
 		})
@@ -276,86 +274,85 @@ func (w *Writer) ahead(ctx context.Context, batches []*move.Batch) error {
 	return g.Wait()
 }
 
-// txn writes batches in one transaction, or a part of one, which begins with what makes sure that the stream is still this writer's. Where others have stood in the way it is written
-// again, unless earlier parts are lost with it.
-func (w *Writer) txn(ctx context.Context, conn *client.Conn, batches []*move.Batch, part bool, mine func() (bool, error)) error {
-	for try := 1; ; try++ {
-		if !w.open {
+// runTxn writes batches in one transaction, or in part of one, after checkOwner has confirmed ownership of the stream. It retries after contention, unless the rollback also discarded earlier parts.
+func (w *Writer) runTxn(ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error)) error {
+	for attempt := 1; ; attempt++ {
+		if !w.inTxn {
 			if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 				return err
 			}
 		}
-		if err := w.finish(ctx, conn, batches, part, mine); !hindered(err) || try == tries || w.open {
+		if err := w.applyBatches(ctx, conn, batches, partial, checkOwner); !isContention(err) || attempt == maxAttempts || w.inTxn {
 			return err
 		}
 	}
 }
 
-// hindered says that another session has stood in the way.
-func hindered(err error) bool {
-	answer, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && (answer.Errno == errDeadlock || answer.Errno == errDuplicate)
+// isContention reports whether err was caused by a concurrent session.
+func isContention(err error) bool {
+	mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && (mysqlErr.Errno == errDeadlock || mysqlErr.Errno == errDuplicate)
 }
 
-// finish is one attempt of txn, in a transaction that has begun. After an error that is rolled back.
-func (w *Writer) finish(ctx context.Context, conn *client.Conn, batches []*move.Batch, part bool, mine func() (bool, error)) (err error) {
+// applyBatches performs one attempt of runTxn in an open transaction. It rolls back on error.
+func (w *Writer) applyBatches(ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error)) (err error) {
 	defer func() {
 		if err == nil {
 			return
 		}
-		if _, undone := conn.Exec(ctx, "ROLLBACK"); undone != nil && !errors.Is(err, ErrSuperseded) {
-			err = errors.Join(err, undone)
+		if _, rollbackErr := conn.Exec(ctx, "ROLLBACK"); rollbackErr != nil && !errors.Is(err, ErrSuperseded) {
+			err = errors.Join(err, rollbackErr)
 		}
 	}()
-	if ok, err := mine(); err != nil || !ok {
+	if ok, err := checkOwner(); err != nil || !ok {
 		return cmp.Or(err, ErrSuperseded)
 	}
-	var doubts []move.Doubt
+	var conflicts []move.ConflictKey
 	for _, b := range batches {
-		for s, claim := range b.Statements(statementBytes) {
-			lost, err := put(ctx, conn, s, claim)
+		for s, write := range b.Statements(maxStatementBytes) {
+			rejected, err := execStatement(ctx, conn, s, write)
 			if err != nil {
 				return err
 			}
-			if lost != nil && !w.Unnoted {
-				doubts = append(doubts, lost.Doubts()...)
+			if rejected != nil && !w.SkipConflictKeys {
+				conflicts = append(conflicts, rejected.ConflictKeys()...)
 			}
 		}
-		if s, rows, ok := b.File(); ok {
+		if s, rows, ok := b.LoadData(); ok {
 			if _, err := conn.Load(ctx, s, rows); err != nil {
 				return err
 			}
 		}
 	}
-	noted, err := move.AddDoubts(w.id, doubts, statementBytes)
+	inserts, err := move.AddConflictsSQL(w.id, conflicts, maxStatementBytes)
 	if err != nil {
 		return err
 	}
-	for s := range noted {
+	for s := range inserts {
 		if _, err := conn.Exec(ctx, s); err != nil {
 			return err
 		}
 	}
-	if !part {
+	if !partial {
 		_, err = conn.Exec(ctx, "COMMIT")
 	}
 	return err
 }
 
-// put runs a statement of a batch and sees to its claim, if it has one. It returns the rows that stay in doubt, which only Shared tables have.
-func put(ctx context.Context, conn *client.Conn, statement string, claim *move.Claim) (lost *move.Claim, err error) {
+// execStatement executes one statement of a batch and checks its conditional write, if any. It returns the rows that conflicted, which happens only in MultiSource tables.
+func execStatement(ctx context.Context, conn *client.Conn, statement string, write *move.ConditionalWrite) (rejected *move.ConditionalWrite, err error) {
 	ok, err := conn.Exec(ctx, statement)
-	if claim == nil || err == nil && ok.Affected >= uint64(claim.Rows()) {
+	if write == nil || err == nil && ok.Affected >= uint64(write.Rows()) {
 		return nil, err
 	}
-	whole, tried := claim.Instead(statementBytes)
-	if err != nil && !(tried && misfit(err)) {
+	fallback, hasFallback := write.FallbackSQL(maxStatementBytes)
+	if err != nil && !(hasFallback && isTargetMismatch(err)) {
 		return nil, err
 	}
-	if !tried {
-		return contest(ctx, conn, claim)
+	if !hasFallback {
+		return handleConflicts(ctx, conn, write)
 	}
-	for _, s := range whole {
+	for _, s := range fallback {
 		if _, err := conn.Exec(ctx, s); err != nil {
 			return nil, err
 		}
@@ -363,29 +360,29 @@ func put(ctx context.Context, conn *client.Conn, statement string, claim *move.C
 	return nil, nil
 }
 
-// misfit says that a statement, and no more, was undone because the target's table or row is not what the source's was, which need not stand in the way of whole rows.
-func misfit(err error) bool {
-	answer, ok := errors.AsType[*wire.MySQLError](err)
-	return ok && slices.Contains([]uint16{errDuplicate, errNoKey, errRange, errCheck, errCheckMariaDB}, answer.Errno)
+// isTargetMismatch reports whether a single statement was rolled back because the target's table or row differs from the source's. Writing full rows may still succeed.
+func isTargetMismatch(err error) bool {
+	mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && slices.Contains([]uint16{errDuplicate, errNoKey, errRange, errCheck, errCheckMariaDB}, mysqlErr.Errno)
 }
 
-// contest does with the rows of a claim that were not written what is right mostly, and returns which those are.
-func contest(ctx context.Context, conn *client.Conn, claim *move.Claim) (lost *move.Claim, err error) {
-	_, rows, err := conn.QueryAll(ctx, claim.Standing())
+// handleConflicts finds the rows that a conditional write skipped, applies the most likely resolution and returns those rows.
+func handleConflicts(ctx context.Context, conn *client.Conn, write *move.ConditionalWrite) (rejected *move.ConditionalWrite, err error) {
+	_, rows, err := conn.QueryAll(ctx, write.SelectWrittenSQL())
 	if err != nil {
 		return nil, err
 	}
-	lost = claim.Lost(func(yield func([][]byte) bool) {
+	rejected = write.Rejected(func(yield func([][]byte) bool) {
 		for _, row := range rows {
 			if !yield(client.Raw(row)) {
 				return
 			}
 		}
 	})
-	for s := range lost.Insist(statementBytes) {
+	for s := range rejected.OverwriteSQL(maxStatementBytes) {
 		if _, err := conn.Exec(ctx, s); err != nil {
 			return nil, err
 		}
 	}
-	return lost, nil
+	return rejected, nil
 }

@@ -24,7 +24,7 @@ import (
 
 func dial(t *testing.T, s *servers.Server) *client.Conn {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: apply.Session()})
+	c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: apply.SessionSQL()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,38 +41,38 @@ func run(t *testing.T, c *client.Conn, statements ...string) {
 	}
 }
 
-// change is a row's change as it is written.
+// change is an encoded row change.
 type change struct{ before, after move.Row }
 
-// bed is a server whose table is written to, and a target.
-type bed struct {
+// fixture holds a source server and a target server with the same table.
+type fixture struct {
 	t              *testing.T
-	family         string
+	flavorKind     string
 	source, target *servers.Server
 	from, to       *client.Conn
 	table          *move.Table
 	start          gtid.Position
 }
 
-func newBed(t *testing.T, family string) *bed {
+func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	b := &bed{t: t, family: family, source: servers.Start(t, family), target: servers.StartWith(t, family, servers.Options{ServerID: 2, Safe: true})}
+	b := &fixture{t: t, flavorKind: flavorKind, source: servers.Start(t, flavorKind), target: servers.StartWith(t, flavorKind, servers.Options{ServerID: 2, Durable: true})}
 	b.from, b.to = dial(t, b.source), dial(t, b.target)
 	for _, c := range []*client.Conn{b.from, b.to} {
 		run(t, c, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY, u INT UNIQUE, name VARCHAR(50) CHARACTER SET latin1)")
 	}
-	run(t, b.to, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", "CREATE TABLE "+move.DoubtTable+" ("+move.DoubtDefinition+")")
+	run(t, b.to, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
 	tables, err := diff.Tables(t.Context(), b.from, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	b.table = tables[0]
 	b.start = b.position()
-	run(t, b.to, move.CreateStream("s", 0, b.start.String(), ""))
+	run(t, b.to, move.CreateStreamSQL("s", 0, b.start.String(), ""))
 	return b
 }
 
-func (b *bed) position() gtid.Position {
+func (b *fixture) position() gtid.Position {
 	b.t.Helper()
 	fl, _, err := flavor.Detect(b.from.ServerVersion())
 	if err != nil {
@@ -86,20 +86,20 @@ func (b *bed) position() gtid.Position {
 	for i, c := range columns {
 		state[c.Name] = rows[0][i].String()
 	}
-	p, err := gtid.Parse(fl.Family(), *fl.ParseState(state).Executed)
+	p, err := gtid.Parse(fl.Kind(), *fl.ParseState(state).Executed)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	return p
 }
 
-func (b *bed) keep(kept []change, rows *event.Rows) ([]change, int, error) {
+func (b *fixture) decodeRows(kept []change, rows *event.Rows) ([]change, int, error) {
 	for rows.Next() {
-		before, err := b.table.RowOf(rows.Before())
+		before, err := b.table.RowFromEvent(rows.Before())
 		if err != nil {
 			return nil, 0, err
 		}
-		after, err := b.table.RowOf(rows.After())
+		after, err := b.table.RowFromEvent(rows.After())
 		if err != nil {
 			return nil, 0, err
 		}
@@ -108,24 +108,24 @@ func (b *bed) keep(kept []change, rows *event.Rows) ([]change, int, error) {
 	return kept, 0, rows.Err()
 }
 
-// stream takes the stream over and writes until the target has all of until, or an error comes.
-func (b *bed) stream(ctx context.Context, conn *client.Conn, epoch uint64, until func() gtid.Position) error {
-	w, at, _, err := apply.Take(ctx, conn, "s", epoch)
+// stream acquires the stream and applies changes until the target reaches until or an error occurs.
+func (b *fixture) stream(ctx context.Context, conn *client.Conn, epoch uint64, until func() gtid.Position) error {
+	w, at, _, err := apply.Acquire(ctx, conn, "s", epoch)
 	if err != nil {
 		return err
 	}
-	from, err := gtid.Parse(b.start.Family(), at)
+	from, err := gtid.Parse(b.start.Flavor(), at)
 	if err != nil {
 		return err
 	}
-	f, err := feed.Open(ctx, feed.Config[[]change]{From: from, ServerID: 99, Keep: b.keep, Dial: func(ctx context.Context) (*client.Conn, error) {
+	f, err := feed.Open(ctx, feed.Config[[]change]{From: from, ServerID: 99, Decode: b.decodeRows, Dial: func(ctx context.Context) (*client.Conn, error) {
 		return client.Dial(ctx, client.Config{Network: "unix", Addr: b.source.Socket, User: "root"})
 	}})
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	tally := feed.NewTally(from)
+	tracker := feed.NewTracker(from)
 	for {
 		txns, err := f.Next(ctx)
 		if err != nil {
@@ -134,11 +134,11 @@ func (b *bed) stream(ctx context.Context, conn *client.Conn, epoch uint64, until
 		batch := b.table.NewBatch()
 		for _, txn := range txns {
 			for _, c := range txn.Rows {
-				batch.Change(c.before, c.after)
+				batch.AddChange(c.before, c.after)
 			}
-			tally.Add(txn.ID)
+			tracker.Add(txn.ID)
 		}
-		now, err := tally.Position()
+		now, err := tracker.Position()
 		if err == nil {
 			err = w.Write(ctx, []*move.Batch{batch}, now.String(), "")
 		}
@@ -148,11 +148,11 @@ func (b *bed) stream(ctx context.Context, conn *client.Conn, epoch uint64, until
 	}
 }
 
-// TestExactlyOnce: a table is written to, its changes are written to a target whose server is killed again and again, and in the end both are equal.
+// TestExactlyOnce checks that source and target end up equal when the target is killed repeatedly under write load.
 func TestExactlyOnce(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			b := newFixture(t, flavorKind)
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			var wg sync.WaitGroup
@@ -166,7 +166,7 @@ func TestExactlyOnce(t *testing.T) {
 							fmt.Sprintf("REPLACE INTO shop.item VALUES (%d, %d, 'né %d')", id, u, rand.IntN(1000)), fmt.Sprintf("UPDATE IGNORE shop.item SET u = %d WHERE id = %d", u, id),
 							fmt.Sprintf("DELETE FROM shop.item WHERE u = %d", u), fmt.Sprintf("UPDATE IGNORE shop.item SET id = %d WHERE u = %d", id, u),
 						}[rand.IntN(4)])
-						if err != nil && !deadlock(err) {
+						if err != nil && !isContention(err) {
 							t.Errorf("write: %v", err)
 							return
 						}
@@ -195,32 +195,32 @@ func TestExactlyOnce(t *testing.T) {
 					return gtid.Position{}
 				})
 				if err == nil || errors.Is(err, apply.ErrSuperseded) {
-					t.Fatalf("the target died, and the stream says %v", err)
+					t.Fatalf("stream returned %v after the target was killed", err)
 				}
-				if err := b.target.StartAgain(t.Context()); err != nil {
+				if err := b.target.Restart(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			b.to = dial(t, b.target)
-			b.equal()
+			b.checkEqual()
 		})
 	}
 }
 
-// deadlock says that a writer's statement came to nothing because of another one. MySQL says that of a REPLACE with a duplicate key too.
-func deadlock(err error) bool {
+// isContention reports whether a statement failed because of a concurrent one. For REPLACE, MySQL can report this as a duplicate key.
+func isContention(err error) bool {
 	return slices.ContainsFunc([]string{"1213", "1205", "1020", "1062"}, func(n string) bool { return strings.Contains(err.Error(), n) })
 }
 
-// equal compares source and target, which stand still.
-func (b *bed) equal() {
+// checkEqual compares source and target. Both must be idle.
+func (b *fixture) checkEqual() {
 	b.t.Helper()
-	p := diff.Pair{Source: []diff.Session{b.from}, Copy: []diff.Session{b.to}, Settle: func(context.Context) error { return nil }}
+	p := diff.Pair{Source: []diff.Session{b.from}, Target: []diff.Session{b.to}, WaitCaughtUp: func(context.Context) error { return nil }}
 	var rows uint64
 	err := p.Compare(b.t.Context(), b.table, nil, func(g diff.Progress) error {
 		rows += g.Rows
 		for _, d := range g.Differences {
-			b.t.Errorf("row (%s) is %s", d.Row, d.What)
+			b.t.Errorf("row (%s) is %s", d.Row, d.Kind)
 		}
 		return nil
 	})
@@ -229,39 +229,39 @@ func (b *bed) equal() {
 	}
 }
 
-// TestSuperseded: who has lost a stream to another, or whose stream was removed, changes nothing any more.
+// TestSuperseded checks that a writer cannot write after its stream gets a new owner or is removed.
 func TestSuperseded(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
-			old, _, _, err := apply.Take(t.Context(), dial(t, b.target), "s", 1)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			b := newFixture(t, flavorKind)
+			old, _, _, err := apply.Acquire(t.Context(), dial(t, b.target), "s", 1)
 			if err != nil {
 				t.Fatal(err)
 			}
 			write := func(w *apply.Writer, id int) error {
 				batch := b.table.NewBatch()
-				batch.Change(move.Row{}, b.table.RowOfText([][]byte{[]byte(fmt.Sprint(id)), nil, []byte("x")}))
+				batch.AddChange(move.Row{}, b.table.RowFromText([][]byte{[]byte(fmt.Sprint(id)), nil, []byte("x")}))
 				return w.Write(t.Context(), []*move.Batch{batch}, b.start.String(), "")
 			}
 			if err := write(old, 1); err != nil {
 				t.Fatal(err)
 			}
-			if _, _, _, err := apply.Take(t.Context(), dial(t, b.target), "s", 1); !errors.Is(err, apply.ErrSuperseded) {
-				t.Errorf("taken twice in one epoch: %v", err)
+			if _, _, _, err := apply.Acquire(t.Context(), dial(t, b.target), "s", 1); !errors.Is(err, apply.ErrSuperseded) {
+				t.Errorf("acquired twice in one epoch: %v", err)
 			}
-			young, _, _, err := apply.Take(t.Context(), dial(t, b.target), "s", 2)
+			newOwner, _, _, err := apply.Acquire(t.Context(), dial(t, b.target), "s", 2)
 			if err != nil {
 				t.Fatal(err)
 			}
 			if err := write(old, 2); !errors.Is(err, apply.ErrSuperseded) {
-				t.Errorf("the owner of before: %v", err)
+				t.Errorf("write by the previous owner: %v", err)
 			}
-			if err := write(young, 3); err != nil {
-				t.Errorf("the owner: %v", err)
+			if err := write(newOwner, 3); err != nil {
+				t.Errorf("write by the current owner: %v", err)
 			}
-			run(t, b.to, move.DropStream("s"))
-			if err := write(young, 4); !errors.Is(err, apply.ErrSuperseded) {
-				t.Errorf("the owner of a stream that was removed: %v", err)
+			run(t, b.to, move.DropStreamSQL("s"))
+			if err := write(newOwner, 4); !errors.Is(err, apply.ErrSuperseded) {
+				t.Errorf("write to a removed stream: %v", err)
 			}
 			_, rows, err := b.to.QueryAll(t.Context(), "SELECT GROUP_CONCAT(id ORDER BY id) FROM shop.item")
 			if err != nil || rows[0][0].String() != "1,3" {
@@ -271,25 +271,25 @@ func TestSuperseded(t *testing.T) {
 	}
 }
 
-// TestPing: sessions that have nothing to do are kept while another one writes for longer than the server waits for them.
+// TestPing checks that idle sessions stay alive while a write takes longer than wait_timeout.
 func TestPing(t *testing.T) {
 	s := servers.Start(t, servers.MariaDB)
-	to, lane, other := dial(t, s), dial(t, s), dial(t, s)
-	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")",
-		move.CreateStream("s", 0, "", ""))
+	to, extraConn, other := dial(t, s), dial(t, s), dial(t, s)
+	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+		move.CreateStreamSQL("s", 0, "", ""))
 	tables, err := diff.Tables(t.Context(), to, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, _, _, err := apply.Take(t.Context(), to, "s", 1)
+	w, _, _, err := apply.Acquire(t.Context(), to, "s", 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.Lanes = []*client.Conn{lane}
-	run(t, lane, "SET SESSION wait_timeout = 4")
+	w.ExtraConns = []*client.Conn{extraConn}
+	run(t, extraConn, "SET SESSION wait_timeout = 4")
 	run(t, other, "BEGIN", "INSERT INTO shop.item VALUES (1)")
 	b := tables[0].NewBatch()
-	b.Change(move.Row{}, tables[0].RowOfText([][]byte{[]byte("1")}))
+	b.AddChange(move.Row{}, tables[0].RowFromText([][]byte{[]byte("1")}))
 	written := make(chan error, 1)
 	go func() { written <- w.Write(t.Context(), []*move.Batch{b}, "", "") }()
 	tick := time.NewTicker(100 * time.Millisecond)
@@ -304,5 +304,5 @@ func TestPing(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
-	run(t, lane, "DO 0")
+	run(t, extraConn, "DO 0")
 }

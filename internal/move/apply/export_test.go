@@ -2,7 +2,7 @@ package apply
 
 import "time"
 
-// GiveUpAt lets a run that waits for its turn keep its locks until something comes, however long that takes.
-func (w *Writer) GiveUpAt(c <-chan time.Time) {
+// SetCommitOrderTimer replaces the commit order timer. A waiting group holds its locks until it receives from c.
+func (w *Writer) SetCommitOrderTimer(c <-chan time.Time) {
 	w.after = func(time.Duration) <-chan time.Time { return c }
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestOddValues: values that are easily written as others are the same where they are written: decimal numbers in JSON, -0, and dates that no calendar has.
-func TestOddValues(t *testing.T) {
+// TestEdgeCaseValues checks that JSON decimals, negative zero and invalid dates are copied unchanged.
+func TestEdgeCaseValues(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		c := dial(t, s)
 		const columns = " (d DATE, id INT, x DOUBLE, f FLOAT, at DATETIME(3), doc JSON, PRIMARY KEY (d, id))"
@@ -24,7 +24,7 @@ func TestOddValues(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		item, same := tables[0], tables[0].As("", "copy")
+		item, same := tables[0], tables[0].WithName("", "copy")
 		ask := func(query string) [][]client.Value {
 			t.Helper()
 			_, rows, err := c.QueryAll(t.Context(), query)
@@ -33,19 +33,19 @@ func TestOddValues(t *testing.T) {
 			}
 			return rows
 		}
-		var after move.Place
-		for range 6 { // each read begins behind a date that does not exist
+		var after move.Key
+		for range 6 { // each read starts after an invalid date
 			b := same.NewBatch()
-			for _, r := range ask(item.Read(move.Range{After: after}, 1)) {
-				row := item.RowOfText(client.Raw(r))
-				b.Fill(row)
-				after = row.Place()
+			for _, r := range ask(item.SelectRangeSQL(move.Range{After: after}, 1)) {
+				row := item.RowFromText(client.Raw(r))
+				b.AddCopied(row)
+				after = row.Key()
 			}
 			for sql := range b.Statements(1 << 20) {
 				run(t, c, sql)
 			}
 		}
-		want, got := ask(item.Rows(move.Range{})), ask(same.Rows(move.Range{}))
+		want, got := ask(item.RowDigestsSQL(move.Range{})), ask(same.RowDigestsSQL(move.Range{}))
 		if len(want) != 6 || len(got) != len(want) {
 			t.Fatalf("%d rows, want %d", len(got), len(want))
 		}
@@ -54,9 +54,9 @@ func TestOddValues(t *testing.T) {
 				t.Errorf("row %v:\n%q\n%q", want[i], ask("SELECT * FROM shop.item")[i], ask("SELECT * FROM shop.copy")[i])
 			}
 		}
-		if s.Family == servers.MySQL {
+		if s.Flavor == servers.MySQL {
 			if r := ask("SELECT JSON_TYPE(doc->'$.price') FROM shop.copy WHERE id = 1"); r[0][0].String() != "DECIMAL" {
-				t.Errorf("the price is a %s", r[0][0])
+				t.Errorf("price has JSON type %s, want DECIMAL", r[0][0])
 			}
 		}
 	})

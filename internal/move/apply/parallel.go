@@ -12,46 +12,44 @@ import (
 )
 
 const (
-	// turnTime is how long a run keeps its locks at least while it waits for the one before, which may be waiting for these very locks without any server seeing it: what 25,000 changes take.
-	turnTime = 500 * time.Millisecond
-	// waryTime is for how long runs are written one after the other then, so that such waits cost a hundredth of the time at most.
-	waryTime = 100 * turnTime
+	// commitOrderTimeout is the minimum time for which a group holds its locks while it waits for the previous group to commit. That group may need the same locks, a deadlock that the server cannot detect. The value is the time needed to apply 25,000 changes.
+	commitOrderTimeout = 500 * time.Millisecond
+	// serialFallbackPeriod is how long groups are written serially after such a timeout. It limits these waits to 1% of the total time.
+	serialFallbackPeriod = 100 * commitOrderTimeout
 )
 
-// Run is what some whole transactions of the source come to, a batch for each table, with the position and the progress behind them.
-type Run struct {
+// TxnGroup is the net effect of consecutive complete source transactions. It has one batch per table, and the position and progress after the last transaction.
+type TxnGroup struct {
 	Batches            []*move.Batch
 	Position, Progress string
 }
 
-// WriteAll is Write for runs that follow each other, at most one for each session, and none within a transaction that Part has begun. They are written at the same time as far as they do not
-// depend on each other (see move.Batch.Apart), and committed in their order, each with its position: so the target is at any moment what the source was at some moment. After an error
-// the sessions must be closed.
-func (w *Writer) WriteAll(ctx context.Context, runs []Run) error {
-	if len(runs) > 1+len(w.Lanes) || w.open {
-		return fmt.Errorf("write to the stream %s: %d runs can't be written at once now", w.id, len(runs))
+// WriteAll writes consecutive groups, at most one per session. It must not be called in a transaction opened by WritePartial. Independent changes are applied concurrently (see move.Batch.SplitByDependency). The groups commit in order, each with its position, so the target always matches some past state of the source. The caller must close the sessions after an error.
+func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
+	if len(groups) > 1+len(w.ExtraConns) || w.inTxn {
+		return fmt.Errorf("write to stream %s: cannot write %d transaction groups concurrently: too few sessions, or a transaction is open", w.id, len(groups))
 	}
-	if at := w.gaveUp.Load(); at != nil && time.Since(*at) < waryTime {
-		for _, s := range runs {
-			if err := w.Write(ctx, s.Batches, s.Position, s.Progress); err != nil {
+	if at := w.lastOrderTimeout.Load(); at != nil && time.Since(*at) < serialFallbackPeriod {
+		for _, group := range groups {
+			if err := w.Write(ctx, group.Batches, group.Position, group.Progress); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	w.writing.Lock()
-	defer w.writing.Unlock()
-	w.leading.Lock()
-	defer w.leading.Unlock()
+	w.connMu.Lock()
+	defer w.connMu.Unlock()
+	w.extraConnsMu.Lock()
+	defer w.extraConnsMu.Unlock()
 	g, ctx := errgroup.WithContext(ctx)
 	var before <-chan struct{}
-	for i, s := range runs {
-		turn, committed := before, make(chan struct{})
+	for i, group := range groups {
+		prevCommitted, committed := before, make(chan struct{})
 		g.Go(func() (err error) {
 			if i == 0 {
-				err = w.txn(ctx, w.conn, s.Batches, false, w.moved(ctx, w.conn, s.Position, s.Progress))
+				err = w.runTxn(ctx, w.conn, group.Batches, false, w.advanceFunc(ctx, w.conn, group.Position, group.Progress))
 			} else {
-				err = w.overlap(ctx, w.Lanes[i-1], s, runs[:i], turn)
+				err = w.writeConcurrently(ctx, w.ExtraConns[i-1], group, groups[:i], prevCommitted)
 			}
 			if err == nil {
 				close(committed)
@@ -61,26 +59,26 @@ func (w *Writer) WriteAll(ctx context.Context, runs []Run) error {
 		before = committed
 	}
 	if err := g.Wait(); err != nil {
-		return fmt.Errorf("write to the stream %s: %w", w.id, err)
+		return fmt.Errorf("write to stream %s: %w", w.id, err)
 	}
 	return nil
 }
 
-// overlap writes of a run what is free of earlier ones, and the rest once turn says that these are committed. If it is in their way, or they in its, it gives up what it has, and writes all in its turn.
-func (w *Writer) overlap(ctx context.Context, conn *client.Conn, s Run, earlier []Run, turn <-chan struct{}) error {
-	began, mine := time.Now(), w.moved(ctx, conn, s.Position, s.Progress)
-	bound, err := w.early(ctx, conn, s, earlier)
-	if err != nil && !hindered(err) {
+// writeConcurrently applies the changes that are independent of earlier groups immediately, and the rest after prevCommitted is closed. On contention with an earlier group it rolls back, waits for prevCommitted and applies the whole group.
+func (w *Writer) writeConcurrently(ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup, prevCommitted <-chan struct{}) error {
+	start, checkOwner := time.Now(), w.advanceFunc(ctx, conn, group.Position, group.Progress)
+	dependent, err := w.writeIndependent(ctx, conn, group, earlier)
+	if err != nil && !isContention(err) {
 		return err
 	}
 	if err == nil {
 		select {
-		case <-turn:
-			if err := w.finish(ctx, conn, bound, false, mine); !hindered(err) {
+		case <-prevCommitted:
+			if err := w.applyBatches(ctx, conn, dependent, false, checkOwner); !isContention(err) {
 				return err
 			}
-		case <-w.after(max(turnTime, 2*time.Since(began))):
-			w.gaveUp.Store(new(time.Now()))
+		case <-w.after(max(commitOrderTimeout, 2*time.Since(start))):
+			w.lastOrderTimeout.Store(new(time.Now()))
 		case <-ctx.Done():
 		}
 	}
@@ -88,30 +86,30 @@ func (w *Writer) overlap(ctx context.Context, conn *client.Conn, s Run, earlier 
 		return err
 	}
 	select {
-	case <-turn:
-		return w.txn(ctx, conn, s.Batches, false, mine)
+	case <-prevCommitted:
+		return w.runTxn(ctx, conn, group.Batches, false, checkOwner)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// early begins the transaction of a run, writes what is free of earlier ones, and returns the rest.
-func (w *Writer) early(ctx context.Context, conn *client.Conn, s Run, earlier []Run) (rest []*move.Batch, err error) {
+// writeIndependent begins the group's transaction, applies the changes that are independent of earlier groups and returns the rest.
+func (w *Writer) writeIndependent(ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup) (rest []*move.Batch, err error) {
 	if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err
 	}
 	others := make([]*move.Batch, len(earlier))
-	for table, b := range s.Batches {
+	for table, b := range group.Batches {
 		for i, e := range earlier {
 			others[i] = e.Batches[table]
 		}
-		free, bound := b.Apart(others)
-		for sql, claim := range free.Statements(statementBytes) {
-			if _, err := put(ctx, conn, sql, claim); err != nil { // no row of a Shared table is free
+		independent, dependent := b.SplitByDependency(others)
+		for sql, write := range independent.Statements(maxStatementBytes) {
+			if _, err := execStatement(ctx, conn, sql, write); err != nil { // rows of MultiSource tables are never independent
 				return nil, err
 			}
 		}
-		rest = append(rest, bound)
+		rest = append(rest, dependent)
 	}
 	return rest, nil
 }

@@ -15,25 +15,25 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// item is a row; its owner's parity says which of two sources has it.
+// item is a row. The parity of owner selects which of two sources holds it.
 type item struct {
 	id       string
 	owner, u int
 	n        int
 }
 
-// sources are what two sources have, and the changes that each of them has logged.
+// sources models the rows and the binlogs of two sources.
 type sources struct {
 	table *move.Table
-	rows  map[string]item // by the id in small letters, which are the same key
+	rows  map[string]item // by lowercase id, since the key is case-insensitive
 	logs  [2][]change
 }
 
 func (s *sources) row(i item) move.Row {
-	return s.table.RowOfText([][]byte{[]byte(i.id), []byte(strconv.Itoa(i.owner)), []byte(strconv.Itoa(i.u)), []byte(strconv.Itoa(i.n))})
+	return s.table.RowFromText([][]byte{[]byte(i.id), []byte(strconv.Itoa(i.owner)), []byte(strconv.Itoa(i.u)), []byte(strconv.Itoa(i.n))})
 }
 
-// set changes a row; zero items are none.
+// set changes a row. A zero item means no row.
 func (s *sources) set(before, after item) {
 	switch {
 	case before.id == "":
@@ -54,7 +54,7 @@ func (s *sources) set(before, after item) {
 
 func (s *sources) log(owner int, c change) { s.logs[owner%2] = append(s.logs[owner%2], c) }
 
-// fold makes letters small that are equal for the collation: those that are used here, in latin1.
+// fold converts the latin1 letters used in this test to lowercase.
 func fold(text string) string {
 	out := []byte(text)
 	for i, c := range out {
@@ -65,8 +65,8 @@ func fold(text string) string {
 	return string(out)
 }
 
-// change makes one at random. No two rows have the same u.
-func (s *sources) change(r *rand.Rand) {
+// randomChange applies a random change that keeps u unique.
+func (s *sources) randomChange(r *rand.Rand) {
 	letter := "abcd\xe9"[r.IntN(5)]
 	key := string([]byte{letter, byte('0' + r.IntN(3))})
 	before, now := s.rows[key], item{id: key, owner: r.IntN(6), u: r.IntN(12), n: r.IntN(1000)}
@@ -87,50 +87,49 @@ func (s *sources) change(r *rand.Rand) {
 	s.set(before, now)
 }
 
-// TestSeveralSources: rows go from one source to another and back, take each other's unique values, and change the case of their keys, while the streams into their common target are
-// unequally far. In the end only rows that are in doubt may be wrong there, and when these are renewed nothing is.
+// TestSeveralSources merges two streams with different lag. Rows move between the sources, reuse each other's unique values and change the case of their keys. Only rows with a conflict key may be wrong afterward, and recopying them must fix all differences.
 func TestSeveralSources(t *testing.T) {
 	seed := uint64(rand.Uint32())
 	t.Logf("seed %d", seed)
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			to := dial(t, servers.Start(t, family))
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			to := dial(t, servers.Start(t, flavor))
 			run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id VARCHAR(5) CHARACTER SET latin1 PRIMARY KEY, owner INT, u INT UNIQUE, n INT)",
-				"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")",
-				"CREATE TABLE "+move.DoubtTable+" ("+move.DoubtDefinition+")")
+				"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+				"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
 			tables, err := diff.Tables(t.Context(), to, "shop", nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 			r := rand.New(rand.NewPCG(seed, 0))
-			wrong, renewed := 0, 0
+			wrong, recopied := 0, 0
 			for round := range 100 {
-				s := &sources{table: tables[0].Shared([]string{"owner"}), rows: map[string]item{}}
+				s := &sources{table: tables[0].MultiSource([]string{"owner"}), rows: map[string]item{}}
 				for range 60 {
-					s.change(r)
+					s.randomChange(r)
 				}
 				w, n := s.merge(t, r, to, round)
-				wrong, renewed = wrong+w, renewed+n
+				wrong, recopied = wrong+w, recopied+n
 			}
-			t.Logf("%d rows were wrong, %d were renewed", wrong, renewed)
+			t.Logf("%d rows were wrong, %d were recopied", wrong, recopied)
 			if wrong == 0 {
-				t.Error("no row was ever wrong before it was renewed: the test proves nothing")
+				t.Error("no row was wrong before the recopy, so the test proves nothing")
 			}
 		})
 	}
 }
 
-// merge writes both logs into the target, and returns how many rows were wrong then, and how many were in doubt.
-func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) (wrong, doubted int) {
+// merge applies both binlogs to the target. It returns the number of wrong rows and of conflict keys.
+func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) (wrong, conflicts int) {
 	t.Helper()
 	run(t, to, "DELETE FROM shop.item")
 	var streams [2]*apply.Writer
 	var ids [2]string
 	for i := range streams {
 		ids[i] = fmt.Sprint("s", i, " ", round)
-		run(t, to, move.CreateStream(ids[i], 0, "", ""))
+		run(t, to, move.CreateStreamSQL(ids[i], 0, "", ""))
 		var err error
-		if streams[i], _, _, err = apply.Take(t.Context(), to, ids[i], 1); err != nil {
+		if streams[i], _, _, err = apply.Acquire(t.Context(), to, ids[i], 1); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -139,17 +138,17 @@ func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) 
 		n := min(len(left[i]), 1+r.IntN(20))
 		b := s.table.NewBatch()
 		for _, c := range left[i][:n] {
-			b.Change(c.before, c.after)
+			b.AddChange(c.before, c.after)
 		}
 		left[i] = left[i][n:]
 		if err := streams[i].Write(t.Context(), []*move.Batch{b}, "", ""); err != nil {
 			t.Fatal(err)
 		}
 	}
-	places := map[string]move.Place{}
+	keys := map[string]move.Key{}
 	for _, id := range ids {
-		for last := (*move.Doubt)(nil); ; {
-			_, rows, err := to.QueryAll(t.Context(), move.ReadDoubts(id, last, 2))
+		for last := (*move.ConflictKey)(nil); ; {
+			_, rows, err := to.QueryAll(t.Context(), move.ReadConflictsSQL(id, last, 2))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -157,48 +156,48 @@ func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) 
 				break
 			}
 			for _, r := range rows {
-				d, err := move.DoubtOf(client.Raw(r))
+				d, err := move.ParseConflictKey(client.Raw(r))
 				if err != nil {
 					t.Fatal(err)
 				}
-				places[d.At.String()], last = d.At, &d
+				keys[d.Key.String()], last = d.Key, &d
 			}
 		}
 	}
-	var truth []move.Row
+	var sourceRows []move.Row
 	for _, i := range s.rows {
-		if row := s.row(i); places[row.Place().String()] != nil {
-			truth = append(truth, row)
+		if row := s.row(i); keys[row.Key().String()] != nil {
+			sourceRows = append(sourceRows, row)
 		}
 	}
-	for _, id := range s.differ(t, to) {
-		if wrong++; places[s.row(item{id: id}).Place().String()] == nil {
-			t.Fatalf("round %d: the row %q is wrong, and nobody doubts it", round, id)
+	for _, id := range s.differingIDs(t, to) {
+		if wrong++; keys[s.row(item{id: id}).Key().String()] == nil {
+			t.Fatalf("round %d: row %q is wrong but has no conflict key", round, id)
 		}
 	}
-	run(t, to, slices.Collect(s.table.Renew("INSERT", slices.Collect(maps.Values(places)), truth, 1000))...)
-	if left := s.differ(t, to); left != nil {
-		t.Fatalf("round %d: the rows %q are wrong in the end", round, left)
+	run(t, to, slices.Collect(s.table.RecopySQL("INSERT", slices.Collect(maps.Values(keys)), sourceRows, 1000))...)
+	if left := s.differingIDs(t, to); left != nil {
+		t.Fatalf("round %d: rows %q are wrong after the recopy", round, left)
 	}
-	return wrong, len(places)
+	return wrong, len(keys)
 }
 
-// differ are the ids of the rows that the target does not have as the sources do, letter for letter.
-func (s *sources) differ(t *testing.T, to *client.Conn) (out []string) {
+// differingIDs returns the IDs of the rows that are not byte-identical on the target and the sources.
+func (s *sources) differingIDs(t *testing.T, to *client.Conn) (out []string) {
 	t.Helper()
 	_, rows, err := to.QueryAll(t.Context(), "SELECT id, owner, u, n FROM shop.item")
 	if err != nil {
 		t.Fatal(err)
 	}
-	there := map[string]string{}
+	onTarget := map[string]string{}
 	for _, r := range rows {
-		there[r[0].String()] = fmt.Sprintf("%s %s %s", r[1], r[2], r[3])
+		onTarget[r[0].String()] = fmt.Sprintf("%s %s %s", r[1], r[2], r[3])
 	}
 	for _, i := range s.rows {
-		if there[i.id] != fmt.Sprintf("%d %d %d", i.owner, i.u, i.n) {
+		if onTarget[i.id] != fmt.Sprintf("%d %d %d", i.owner, i.u, i.n) {
 			out = append(out, i.id)
 		}
-		delete(there, i.id)
+		delete(onTarget, i.id)
 	}
-	return slices.AppendSeq(out, maps.Keys(there))
+	return slices.AppendSeq(out, maps.Keys(onTarget))
 }

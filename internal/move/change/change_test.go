@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestConcerns: a feed has the statements about its tables, and never one with a password.
-func TestConcerns(t *testing.T) {
+// TestMatchesStatement checks that a feed includes the statements that affect its tables and never one that contains a password.
+func TestMatchesStatement(t *testing.T) {
 	for text, want := range map[string][2]bool{ // for all tables, and for item alone
 		"ALTER TABLE item ADD x INT":                          {true, true},
 		"TRUNCATE shop.item":                                  {true, true},
@@ -30,7 +30,7 @@ func TestConcerns(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := f.Concerns("shop", text); got != want[i] {
+			if got := f.MatchesStatement("shop", text); got != want[i] {
 				t.Errorf("%s, for %v: %v", text, req, got)
 			}
 		}

@@ -17,49 +17,49 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// describe takes the tables as a target has them now.
-func (b *bed) describe(target int) {
+// reloadTables loads the current table definitions from a target.
+func (b *fixture) reloadTables(target int) {
 	b.t.Helper()
-	tables, err := diff.Tables(b.t.Context(), b.dial(b.split[target]), "shop", nil)
+	tables, err := diff.Tables(b.t.Context(), b.dial(b.targets[target]), "shop", nil)
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	for i, how := range []struct{ vindex, column string }{{"hash", "id"}, {"xxhash", "word"}} {
-		v, err := vindex.New(how.vindex, "v", nil, vindex.Options{})
+	for i, spec := range []struct{ vindex, column string }{{"hash", "id"}, {"xxhash", "word"}} {
+		v, err := vindex.New(spec.vindex, "v", nil, vindex.Options{})
 		if err != nil {
 			b.t.Fatal(err)
 		}
 		b.tables[i].Table = tables[i]
-		if b.tables[i].Place, err = tables[i].Placement(v, []string{how.column}); err != nil {
+		if b.tables[i].Placement, err = tables[i].Placement(v, []string{spec.column}); err != nil {
 			b.t.Fatal(err)
 		}
 	}
 }
 
-// altering runs the copy once more, under a policy.
-func (b *bed) altering(ctx context.Context, epoch uint64, policy copy.OnDDL, waits func(string), until func(copy.Progress) bool) error {
+// copyWithPolicy runs the copier once with the given DDL policy.
+func (b *fixture) copyWithPolicy(ctx context.Context, epoch uint64, policy copy.OnDDL, onWait func(string), until func(copy.Progress) bool) error {
 	b.t.Helper()
-	b.describe(int(epoch % 2))
+	b.reloadTables(int(epoch % 2))
 	cfg := copy.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, Readers: 2, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, Waits: waits,
-		Told: func(p copy.Progress) error {
+		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, Readers: 2, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, OnWait: onWait,
+		OnProgress: func(p copy.Progress) error {
 			if until(p) {
-				return errEnough
+				return errStop
 			}
 			return nil
 		},
 	}
-	for i, s := range b.split {
-		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, apply.Session()) }})
+	for i, s := range b.targets {
+		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, apply.SessionSQL()) }})
 	}
-	return once(ctx, cfg)
+	return runOnce(ctx, cfg)
 }
 
-// alike checks that the targets' table item is defined as the source's is.
-func (b *bed) alike() {
+// checkSameDefinition checks that table item has the same definition on the targets as on the source.
+func (b *fixture) checkSameDefinition() {
 	b.t.Helper()
 	var want string
-	for i, c := range []*client.Conn{b.from, b.dial(b.split[0]), b.dial(b.split[1])} {
+	for i, c := range []*client.Conn{b.from, b.dial(b.targets[0]), b.dial(b.targets[1])} {
 		_, rows, err := c.QueryAll(b.t.Context(), "SHOW CREATE TABLE shop.item")
 		if err != nil {
 			b.t.Fatal(err)
@@ -76,72 +76,72 @@ func reached(end gtid.Position) func(copy.Progress) bool {
 	return func(p copy.Progress) bool { return p.Done && p.Position.Contains(end).IsTrue() }
 }
 
-// TestOnDDL: tables are altered while they are copied and written to, and the targets get each statement once, with the settings that it had, whenever the copy dies. Then one is ignored.
+// TestOnDDL alters tables during a copy under write load. Each target must run each statement exactly once, with its original session settings, even if the copier crashes. The test then covers the stop and ignore policies.
 func TestOnDDL(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixture(t, flavor)
 			load, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer stop()
 			b.write(load, &wg)
 			epoch := uint64(1)
-			if err := b.altering(t.Context(), epoch, copy.ApplyDDL, nil, func(p copy.Progress) bool { return p.Part >= 2 }); !errors.Is(err, errEnough) {
+			if err := b.copyWithPolicy(t.Context(), epoch, copy.ApplyDDL, nil, func(p copy.Progress) bool { return p.Batches >= 2 }); !errors.Is(err, errStop) {
 				t.Fatal(err)
 			}
-			// The first would do something each time that it is run.
-			const twice = "ALTER TABLE shop.item ADD KEY (name)"
-			ddl := b.dial(b.source)
-			b.run(ddl, "USE shop", twice, "SET NAMES latin1, sql_mode = 'ANSI_QUOTES', time_zone = '+02:00'",
+			// The first statement is not idempotent.
+			const nonIdempotent = "ALTER TABLE shop.item ADD KEY (name)"
+			ddlConn := b.dial(b.source)
+			b.run(ddlConn, "USE shop", nonIdempotent, "SET NAMES latin1, sql_mode = 'ANSI_QUOTES', time_zone = '+02:00'",
 				"ALTER TABLE \"item\" ADD \"note\" VARCHAR(9) DEFAULT '\xe9' FIRST, ADD seen TIMESTAMP NULL DEFAULT '2026-01-01 12:00:00', DROP kind, ADD made DATETIME(6) DEFAULT NOW(6)",
 				"CREATE INDEX by_price ON item (price)", "DROP INDEX by_price ON shop.item", "ALTER TABLE item MODIFY u BIGINT")
-			// It dies when the first is written down, and one target has run it.
-			dying, die := context.WithCancel(t.Context())
-			defer die()
+			// Crash after the first statement is recorded and one target has run it.
+			crashCtx, crash := context.WithCancel(t.Context())
+			defer crash()
 			var both sync.WaitGroup
-			both.Add(len(b.split))
+			both.Add(len(b.targets))
 			epoch++
-			if err := b.altering(dying, epoch, copy.ApplyDDL, func(string) { both.Done(); both.Wait(); die() }, func(copy.Progress) bool { return false }); !errors.Is(err, context.Canceled) {
+			if err := b.copyWithPolicy(crashCtx, epoch, copy.ApplyDDL, func(string) { both.Done(); both.Wait(); crash() }, func(copy.Progress) bool { return false }); !errors.Is(err, context.Canceled) {
 				t.Fatal(err)
 			}
-			b.run(b.dial(b.split[0]), twice)
+			b.run(b.dial(b.targets[0]), nonIdempotent)
 			stop()
 			wg.Wait()
 			b.run(b.from, "REPLACE INTO item (id, u) VALUES (1, 1)")
 			applied := 0
-			for err := copy.ErrAgain; !errors.Is(err, errEnough); {
+			for err := copy.ErrRestart; !errors.Is(err, errStop); {
 				epoch++
-				if err = b.altering(t.Context(), epoch, copy.ApplyDDL, nil, reached(b.position())); errors.Is(err, copy.ErrAgain) {
+				if err = b.copyWithPolicy(t.Context(), epoch, copy.ApplyDDL, nil, reached(b.position())); errors.Is(err, copy.ErrRestart) {
 					applied++
-				} else if !errors.Is(err, errEnough) {
+				} else if !errors.Is(err, errStop) {
 					t.Fatal(err)
 				}
 			}
 			if applied != 5 {
 				t.Errorf("%d statements were applied, want 5", applied)
 			}
-			b.alike()
-			b.right()
+			b.checkSameDefinition()
+			b.checkSplit()
 
 			b.run(b.from, "CREATE INDEX by_price ON item (price)", "UPDATE item SET price = 3 WHERE id = 1", "ALTER TABLE item ADD x INT", "UPDATE item SET x = 1 WHERE id = 1")
 			for _, want := range []struct {
-				policy copy.OnDDL
-				says   string
+				policy    copy.OnDDL
+				substring string
 			}{{copy.StopAtDDL, "by_price"}, {copy.IgnoreDDL, "columns"}} {
 				epoch++
-				if err := b.altering(t.Context(), epoch, want.policy, nil, reached(b.position())); !errors.Is(err, copy.ErrAltered) || !strings.Contains(err.Error(), want.says) {
+				if err := b.copyWithPolicy(t.Context(), epoch, want.policy, nil, reached(b.position())); !errors.Is(err, copy.ErrAltered) || !strings.Contains(err.Error(), want.substring) {
 					t.Fatalf("policy %d: %v", want.policy, err)
 				}
 			}
-			for _, s := range b.split {
+			for _, s := range b.targets {
 				b.run(b.dial(s), "CREATE INDEX by_price ON shop.item (price)", "ALTER TABLE shop.item ADD x INT")
 			}
-			if err := b.altering(t.Context(), epoch+1, copy.IgnoreDDL, nil, reached(b.position())); !errors.Is(err, errEnough) {
+			if err := b.copyWithPolicy(t.Context(), epoch+1, copy.IgnoreDDL, nil, reached(b.position())); !errors.Is(err, errStop) {
 				t.Fatal(err)
 			}
-			b.alike()
-			b.right()
+			b.checkSameDefinition()
+			b.checkSplit()
 		})
 	}
 }

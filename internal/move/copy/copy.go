@@ -1,10 +1,8 @@
-// Package copy copies tables to other servers while they are written to, without locks and without long snapshots, and keeps the copies up to date from then on.
+// Package copier copies tables to other servers while they are being written to, and then keeps the copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
 //
-// Parts of the tables are read one after the other, each by several sessions, and each is brought into line with the source's stream of changes: what changed while a part was read counts as the stream
-// says, the rest as it was read. So a target is at any moment a part of the source as it was at the stream's position, and unique keys hold. The idea, to bracket each read by two
-// positions of the log, is that of Netflix' DBLog (Andreakis and Papapanagiotou, 2020).
+// Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the binlog: a row that changed during the read takes its value from the binlog. A target is therefore always a subset of the source at the stream's position, and unique keys hold. Bracketing each read with two binlog positions is the approach of Netflix's DBLog (Andreakis and Papapanagiotou, 2020).
 //
-// It does not make tables, does not decide when the copies take over, and tries nothing again: who runs it again goes on behind the last part that all targets have.
+// The caller creates the target tables, switches traffic and retries after errors. A new run resumes after the last chunk batch that all targets have committed.
 package copy
 
 import (
@@ -28,167 +26,165 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// ahead is how much of the stream is kept in memory before it is taken, in bytes as Change.size has them.
-const ahead = 8 << 20
+// readAheadBytes limits the buffered binlog changes, as measured by Change.size.
+const readAheadBytes = 8 << 20
 
-// most is how much of the stream may come while a part is read; with more the part is given up, since all of that is kept until it is written. Two such loads may be on their way
-// while the next one is collected: 100 MB.
-const most = 4 * ahead
+// maxBufferedChangeBytes limits the changes that may arrive while a chunk batch is read. They stay in memory until the batch is written, so the batch is discarded if they exceed the limit. Two write jobs can be in flight while a third is collected, about 100 MB in total.
+const maxBufferedChangeBytes = 4 * readAheadBytes
 
-// ErrNoKey says that a table has no key by which its rows can be told apart.
-var ErrNoKey = errors.New("the table has neither a primary key nor a unique key without NULLs, so it can't be copied while it is written to")
+// ErrNoKey indicates that a table has no key that identifies its rows.
+var ErrNoKey = errors.New("the table has neither a primary key nor a unique key on NOT NULL columns, so it cannot be copied online")
 
-// Copied is the progress of a stream whose rows are all there already, so that only changes are followed.
-const Copied = `{"part":0,"table":"","copied":true,"done":true}`
+// CopiedProgress is the encoded progress of a stream that skips the copy phase and only replicates changes.
+const CopiedProgress = `{"part":0,"table":"","copied":true,"done":true}`
 
-// ErrAltered says that a copied table was changed on the source, or that a statement changed rows there without the log having them.
-var ErrAltered = errors.New("a statement on the source can't be followed")
+// ErrAltered indicates that a copied table was altered on the source, or that a statement changed its rows without logging row events.
+var ErrAltered = errors.New("cannot replicate a statement from the source")
 
-// Succeeds is Copied for a stream into a shard in whose place the source serves now, since a revision of the topology. Who follows the target's log learns by it where to go on.
-func Succeeds(since int64) string {
-	return strings.TrimSuffix(Copied, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
+// SuccessorProgress is like CopiedProgress for a stream whose source took over from the target at topology revision since. Change feeds that read the target's binlog use it to find where to continue.
+func SuccessorProgress(since int64) string {
+	return strings.TrimSuffix(CopiedProgress, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
 }
 
-// Target is a server that gets a copy.
+// Target is a server that receives rows.
 type Target struct {
 	Conn *client.Conn
-	// Lanes are further sessions on the same server: with them rows and changes are written on several processors. See apply.Writer.
-	Lanes []*client.Conn
-	// Stream is the id of its stream, which must be there, see move.CreateStream.
+	// ExtraConns holds additional sessions on the same server, for parallel writes. See applier.Writer.
+	ExtraConns []*client.Conn
+	// Stream is the stream ID. The stream must already exist (see move.CreateStreamSQL).
 	Stream string
 	Range  vindex.KeyRange
-	// Unnoted is that of apply.Writer.
-	Unnoted bool
-	// Dial opens another session there, which is needed with Config.OnDDL ApplyDDL. Others are the ids of the streams from other sources into it.
-	Dial   func(ctx context.Context) (*client.Conn, error)
-	Others []string
+	// SkipConflictKeys is passed to applier.Writer.
+	SkipConflictKeys bool
+	// Dial opens another session on the target. It is required for ApplyDDL. OtherStreams holds the IDs of the streams from other sources into this target.
+	Dial         func(ctx context.Context) (*client.Conn, error)
+	OtherStreams []string
 }
 
-// Config says what is copied.
+// Config configures Run.
 type Config struct {
-	// Dial opens a session on the source, prepared by move.Session.
+	// Dial opens a session on the source, initialized with move.SessionSQL.
 	Dial func(ctx context.Context) (*client.Conn, error)
-	// ServerID must be nobody else's; see dump.Config.
+	// ServerID must be unique among the readers of the source. See dump.Config.
 	ServerID uint32
-	// Hub and Undone are those of feed.Config.
-	Hub    *dump.Hub
-	Undone []feed.Undone
-	// OnDDL says what is done when a table is altered. With any but StopAtDDL, Tables must be described as the targets have them: the source may be ahead.
+	// Hub and RolledBack are passed to tailer.Config.
+	Hub        *dump.Hub
+	RolledBack []feed.RolledBackRange
+	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the definitions from the targets, because the source may be ahead.
 	OnDDL OnDDL
-	// Owner is that of index.End, for statements that alter tables. Waits is told whom one of these waits for; nil for nobody.
-	Owner string
-	Waits func(whom string)
-	// Tables are copied in their order. Who runs the copy again gives the same in the same order.
+	// Owner tags DDL statements so that ddl.Kill can find them. OnWait, if set, is called with a description of what such a statement is waiting for.
+	Owner  string
+	OnWait func(reason string)
+	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same order.
 	Tables []Table
-	// Readers is how many chunks of them are read at once at most, each by a session of its own; 0 is one.
+	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero means one.
 	Readers int
 	Targets []Target
-	// Into is the database on the targets, if that has another name there.
-	Into string
-	// Epoch is newer than that of whoever copied before.
+	// TargetDatabase is the database name on the targets, if it differs from the source's.
+	TargetDatabase string
+	// Epoch must be greater than the epoch of any previous run.
 	Epoch uint64
-	// Allowed is called when the streams were taken over, and before anything is written; its error ends the copy. nil allows it.
-	Allowed func(ctx context.Context) error
-	// Finish is called once all rows are there, while changes are followed; the copy is complete when it returns. nil does nothing.
-	Finish func(ctx context.Context) error
-	// Pace is called before the first part and after each, and may wait. quiet returns once the copy neither reads nor writes. nil is never to wait.
-	Pace func(ctx context.Context, quiet func()) error
-	// Backlog is called before many changes are written at once, with the progress before them and the time that the log has for the first, and may wait: no transaction is left open for it. nil is never to wait.
-	Backlog func(ctx context.Context, before Progress, logged time.Time) error
-	// Told is called after each part and each batch of changes; nil for nobody. An error ends the copy.
-	Told func(Progress) error
+	// CheckAllowed, if set, is called after the streams are acquired and before the first write. An error stops the copier.
+	CheckAllowed func(ctx context.Context) error
+	// PostCopy, if set, is called after all rows are copied, concurrently with replication. The copy phase is complete when it returns.
+	PostCopy func(ctx context.Context) error
+	// Throttle, if set, is called before the first chunk batch and after each one, and may block. waitIdle returns when the copier has no reads or writes in flight.
+	Throttle func(ctx context.Context, waitIdle func()) error
+	// ThrottleBacklog, if set, is called before a large set of changes is written, and may block. No transaction is open during the call. It receives the progress before the changes and the binlog timestamp of the first one.
+	ThrottleBacklog func(ctx context.Context, before Progress, logged time.Time) error
+	// OnProgress, if set, is called after each chunk batch and each batch of changes. An error stops the copier.
+	OnProgress func(Progress) error
 }
 
-// Progress is how far a copy is.
+// Progress describes the progress of a stream.
 type Progress struct {
-	// Part counts the parts that were copied, Table is the name of the table under way, and After the last row of it that was. Copied says that all rows are there, Done
-	// that Config.Finish has done its work too, and only changes follow.
-	Part   int        `json:"part"`
-	Table  string     `json:"table"`
-	After  move.Place `json:"after,omitempty"`
-	Copied bool       `json:"copied,omitempty"`
-	Done   bool       `json:"done,omitempty"`
-	// Descending is that of move.Table, for the order in which After is meant.
+	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the key of its last copied row. Copied is true once all rows are copied. Done is true once Config.PostCopy has also finished.
+	Batches int      `json:"part"`
+	Table   string   `json:"table"`
+	LastKey move.Key `json:"after,omitempty"`
+	Copied  bool     `json:"copied,omitempty"`
+	Done    bool     `json:"done,omitempty"`
+	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
 	Descending uint64 `json:"descending,omitempty"`
-	// Rows were copied, TableRows of them of the table under way. Bytes were read for that, also for rows that are copied a second time.
+	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes read, including rows that were copied twice.
 	Rows      uint64 `json:"rows"`
 	Bytes     uint64 `json:"bytes,omitempty"`
 	TableRows uint64 `json:"table_rows"`
-	// Since is that of Succeeds.
+	// Since is the revision passed to SuccessorProgress.
 	Since int64 `json:"since,omitempty"`
-	// Undecided belongs to the position, see feed.Config.
-	Undecided feed.Undecided `json:"undecided,omitempty"`
-	// Alterations are each target's own.
-	Alterations
-	// Changes were followed by this run. Committed is when the newest of them was, by the source's clock.
+	// PendingXA lists the XA transactions that are prepared at the saved position. See tailer.Config.
+	PendingXA feed.PendingXA `json:"undecided,omitempty"`
+	// DDLState is stored separately for each target.
+	DDLState
+	// Changes counts the row changes replicated by this run. Committed is the commit time of the latest one, by the source's clock.
 	Changes   uint64    `json:"-"`
 	Committed time.Time `json:"-"`
-	// Position is where the targets are in the source's history.
+	// Position is the source GTID position that the targets have applied.
 	Position gtid.Position `json:"-"`
 }
 
-// copier is a copy under way.
+// copier holds the state of one call to Run.
 type copier struct {
 	Config
-	router  *Router
-	feed    *feed.Feed[[]Change]
-	tally   *feed.Tally
-	now     Progress
-	writers []*apply.Writer
-	outlets []chan *load
-	// last is the newest load.
-	last *load
-	// within says that the rest of the last transaction is still to come.
-	within bool
-	// into are the tables on the targets.
-	into []*move.Table
-	// have is where each target was at the beginning: it has these changes.
-	have []gtid.Position
-	// undecided is what they had with that, all together.
-	undecided feed.Undecided
-	// alterations are those of each target.
-	alterations []Alterations
-	// partRows is how many rows the next part is to have.
-	partRows int
-	// gathered is when the next changes are taken at the earliest.
-	gathered time.Time
+	router   *Router
+	tailer   *feed.Tailer[[]Change]
+	tracker  *feed.Tracker
+	progress Progress
+	writers  []*apply.Writer
+	queues   []chan *writeJob
+	// lastJob is the most recently queued write job.
+	lastJob *writeJob
+	// inTxn is true if only part of the last transaction has been read.
+	inTxn bool
+	// targetTables holds the tables under their names on the targets.
+	targetTables []*move.Table
+	// startPositions holds the position of each target when the run started. A target skips the transactions in its position.
+	startPositions []gtid.Position
+	// startPendingXA is the union of the pending XA transactions saved with those positions.
+	startPendingXA feed.PendingXA
+	// ddlStates holds the DDLState of each target.
+	ddlStates []DDLState
+	// batchRows is the planned row count of the next chunk batch.
+	batchRows int
+	// nextReadAt is the earliest time at which to read the next changes.
+	nextReadAt time.Time
 }
 
-// Run copies, then follows the source, until ctx ends or something fails. Its errors wrap those of packages feed and apply, ErrAltered, ErrAgain, ErrNowhere, or the servers' own.
+// Run copies the tables and then replicates changes until ctx is done or an error occurs. The error wraps ErrAltered, ErrRestart, ErrUnroutable, a server error, or an error of package tailer or applier.
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{Config: cfg}
 	for _, t := range cfg.Tables {
 		if !t.Copyable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)
 		}
-		c.into = append(c.into, t.As(cfg.Into, t.Into))
+		c.targetTables = append(c.targetTables, t.WithName(cfg.TargetDatabase, t.TargetName))
 	}
 	source, err := cfg.Dial(ctx)
 	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
 	defer source.Close()
-	from, err := c.take(ctx, source)
+	from, err := c.acquireStreams(ctx, source)
 	if err != nil {
 		return err
 	}
-	if cfg.Allowed != nil {
-		if err := cfg.Allowed(ctx); err != nil {
+	if cfg.CheckAllowed != nil {
+		if err := cfg.CheckAllowed(ctx); err != nil {
 			return err
 		}
 	}
-	at, err := c.table()
+	at, err := c.currentTable()
 	if err != nil {
 		return err
 	}
-	if c.now.After != nil && c.now.Descending != c.Tables[at].Descending() { // servers of some releases ignore DESC in a key
-		c.now = c.now.anew()
+	if c.progress.LastKey != nil && c.progress.Descending != c.Tables[at].Descending() { // some server versions ignore DESC in an index
+		c.progress = c.progress.restartTable()
 	}
-	if err := c.sameHistory(ctx, source); err != nil {
+	if err := c.checkSourceHistory(ctx, source); err != nil {
 		return err
 	}
-	_ = source.Close() // it has only read
-	if err := c.level(ctx); err != nil {
+	_ = source.Close() // read-only session
+	if err := c.alignProgress(ctx); err != nil {
 		return err
 	}
 	var ranges []vindex.KeyRange
@@ -196,89 +192,89 @@ func Run(ctx context.Context, cfg Config) error {
 		ranges = append(ranges, t.Range)
 	}
 	c.router = NewRouter(cfg.Tables, ranges)
-	c.tally = feed.NewTally(from)
-	if c.feed, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, Undecided: c.now.Undecided, ServerID: cfg.ServerID, Keep: c.router.Keep, Ahead: ahead, Hub: cfg.Hub, Undone: cfg.Undone}); err != nil {
+	c.tracker = feed.NewTracker(from)
+	if c.tailer, err = feed.Open(ctx, feed.Config[[]Change]{Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode, ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack}); err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
-	defer c.feed.Close()
+	defer c.tailer.Close()
 	for range c.writers {
-		c.outlets = append(c.outlets, make(chan *load, 1))
+		c.queues = append(c.queues, make(chan *writeJob, 1))
 	}
-	work, ctx := errgroup.WithContext(ctx)
+	g, ctx := errgroup.WithContext(ctx)
 	for i, w := range c.writers {
-		work.Go(func() error { return c.pour(ctx, i, w) })
-		work.Go(func() error { return keep(ctx, w) })
+		g.Go(func() error { return c.writeLoop(ctx, i, w) })
+		g.Go(func() error { return keepAlive(ctx, w) })
 	}
-	work.Go(func() error {
+	g.Go(func() error {
 		err := c.copyAll(ctx, at)
 		if err == nil {
-			err = c.finish(ctx)
+			err = c.finishCopy(ctx)
 		}
 		for err == nil {
-			err = c.follow(ctx)
+			err = c.replicate(ctx)
 		}
 		return c.halt(ctx, err)
 	})
-	return work.Wait()
+	return g.Wait()
 }
 
-// sameHistory refuses a source that lacks what a target has from it: another server reigns there, and the one before had more.
-func (c *copier) sameHistory(ctx context.Context, source *client.Conn) error {
-	now, err := feed.Position(ctx, source)
+// checkSourceHistory rejects a source that lacks transactions that a target has applied. This happens after a failover that lost transactions.
+func (c *copier) checkSourceHistory(ctx context.Context, source *client.Conn) error {
+	current, err := feed.Position(ctx, source)
 	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
-	for i, at := range c.have {
-		if now.Contains(at).IsFalse() {
-			return fmt.Errorf("the stream %s, for the keys %s: %w", c.Targets[i].Stream, c.Targets[i].Range.Name(), dump.ErrDiverged)
+	for i, at := range c.startPositions {
+		if current.Contains(at).IsFalse() {
+			return fmt.Errorf("stream %s for key range %s: %w", c.Targets[i].Stream, c.Targets[i].Range.Name(), dump.ErrDiverged)
 		}
 	}
 	return nil
 }
 
-// level writes down with each target from where all of them go on. Each run cuts parts of its own, so only within one can be told from their numbers who is further.
-func (c *copier) level(ctx context.Context) error {
+// alignProgress saves the common resume point on every target. Each run chooses its own chunk boundaries, so batch counts are comparable only within a run.
+func (c *copier) alignProgress(ctx context.Context) error {
 	if len(c.writers) == 1 {
 		return nil
 	}
-	progress, err := c.texts(c.now)
+	progress, err := c.encodeProgress(c.progress)
 	if err != nil {
 		return err
 	}
-	work, ctx := errgroup.WithContext(ctx)
+	g, ctx := errgroup.WithContext(ctx)
 	for i, w := range c.writers {
-		work.Go(func() error { return w.Write(ctx, nil, c.have[i].String(), progress[i]) })
+		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
 	}
-	return work.Wait()
+	return g.Wait()
 }
 
-// texts are a progress as each target keeps it.
-func (c *copier) texts(all Progress) ([]string, error) {
+// encodeProgress encodes the progress for each target.
+func (c *copier) encodeProgress(all Progress) ([]string, error) {
 	out := make([]string, len(c.writers))
 	for i := range out {
 		p := all
-		p.Alterations = c.alterations[i]
-		if c.have[i].Known() { // it keeps its position, and what belongs to that
-			p.Undecided = p.Undecided.Union(c.undecided)
+		p.DDLState = c.ddlStates[i]
+		if c.startPositions[i].Known() { // the target keeps its position and its pending XA state
+			p.PendingXA = p.PendingXA.Union(c.startPendingXA)
 		}
 		var err error
-		if out[i], err = p.text(); err != nil {
+		if out[i], err = p.encode(); err != nil {
 			return nil, err
 		}
 	}
 	return out, nil
 }
 
-func (p Progress) text() (string, error) {
+func (p Progress) encode() (string, error) {
 	text, err := json.Marshal(p)
 	return string(text), err
 }
 
-// ReadProgress reads how far a stream into a server is. apply.ErrSuperseded says that it is no more.
+// ReadProgress reads the progress of a stream from its target. It returns applier.ErrSuperseded if the stream does not exist.
 func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress, err error) {
-	_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 	if err != nil || len(rows) != 1 {
-		return p, fmt.Errorf("ask how far the stream %s is: %w", id, cmp.Or(err, apply.ErrSuperseded))
+		return p, fmt.Errorf("read progress of stream %s: %w", id, cmp.Or(err, apply.ErrSuperseded))
 	}
 	return parseProgress(id, rows[0][1].String(), rows[0][2].String())
 }
@@ -288,64 +284,64 @@ func parseProgress(id, position, text string) (p Progress, err error) {
 		return p, nil
 	}
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
-		return p, fmt.Errorf("the progress of the stream %s: %w", id, err)
+		return p, fmt.Errorf("parse progress of stream %s: %w", id, err)
 	}
-	if p.Altering != nil && p.Altering.At != digest(position) { // it was ignored in the end
-		p.Altering = nil
+	if p.Pending != nil && p.Pending.Position != digest(position) { // the statement was later skipped
+		p.Pending = nil
 	}
 	return p, nil
 }
 
-// anew is the progress with which the table under way is copied from its beginning.
-func (p Progress) anew() Progress {
-	p.Part, p.After, p.Rows, p.TableRows = p.Part+1, nil, p.Rows-p.TableRows, 0
+// restartTable returns the progress from which the current table is copied again from the start.
+func (p Progress) restartTable() Progress {
+	p.Batches, p.LastKey, p.Rows, p.TableRows = p.Batches+1, nil, p.Rows-p.TableRows, 0
 	return p
 }
 
-// table is the number of the table under way.
-func (c *copier) table() (int, error) {
-	if c.now.Table == "" {
+// currentTable returns the index of the table being copied.
+func (c *copier) currentTable() (int, error) {
+	if c.progress.Table == "" {
 		return 0, nil
 	}
 	for i, t := range c.Tables {
-		if t.Name == c.now.Table {
+		if t.Name == c.progress.Table {
 			return i, nil
 		}
 	}
-	return 0, fmt.Errorf("the copy was at table %s, which is none of those that are copied", c.now.Table)
+	return 0, fmt.Errorf("cannot resume the copy at table %s: it is not among the tables to copy", c.progress.Table)
 }
 
-// take takes the streams over. It returns the position that all targets have, and leaves the progress of the one that is least far.
-func (c *copier) take(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
+// acquireStreams acquires the stream on every target. It returns the position that all targets have reached and sets c.progress to that of the least advanced target.
+func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
 	for i, t := range c.Targets {
-		w, position, progress, err := apply.Take(ctx, t.Conn, t.Stream, c.Epoch)
+		w, position, progress, err := apply.Acquire(ctx, t.Conn, t.Stream, c.Epoch)
 		if err != nil {
 			return from, err
 		}
-		family := gtid.MySQL
-		if source.IsMariaDB() { // the position is in its history, whatever the target is
-			family = gtid.MariaDB
+		flavor := gtid.MySQL
+		if source.IsMariaDB() { // the position has the source's flavor
+			flavor = gtid.MariaDB
 		}
-		at, err := gtid.Parse(family, position)
+		at, err := gtid.Parse(flavor, position)
 		if err != nil {
-			return from, fmt.Errorf("the position of the stream %s: %w", t.Stream, err)
+			return from, fmt.Errorf("parse position of stream %s: %w", t.Stream, err)
 		}
 		p, err := parseProgress(t.Stream, position, progress)
 		if err != nil {
 			return from, err
 		}
-		if i == 0 || p.Part < c.now.Part {
-			c.now = p
+		if i == 0 || p.Batches < c.progress.Batches {
+			c.progress = p
 		}
-		c.undecided = c.undecided.Union(p.Undecided)
-		c.now.Undecided = c.undecided
-		// All of them follow one history, so that one is behind the other.
+		c.startPendingXA = c.startPendingXA.Union(p.PendingXA)
+		c.progress.PendingXA = c.startPendingXA
+		// All targets replicate the same history, so their positions are totally ordered.
 		if i == 0 || gtid.Compare(at, from) == gtid.Behind {
 			from = at
 		}
-		w.Lanes, w.Unnoted = t.Lanes, t.Unnoted
-		c.writers, c.have = append(c.writers, w), append(c.have, at)
-		c.alterations = append(c.alterations, p.Alterations)
+		w.ExtraConns, w.SkipConflictKeys = t.ExtraConns, t.SkipConflictKeys
+		c.writers, c.startPositions = append(c.writers, w), append(c.startPositions, at)
+		c.ddlStates = append(c.ddlStates, p.DDLState)
 	}
 	return from, nil
 }

@@ -23,28 +23,28 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// rows is how many rows there are at the beginning; enough for some parts.
-const rows = 20_000
+// initialRows is large enough for several chunk batches.
+const initialRows = 20_000
 
-// bed is a source with two tables, one placed by a number and one by a string, and the targets of a split in two.
-type bed struct {
-	t      *testing.T
-	source *servers.Server
-	split  [2]*servers.Server
-	from   *client.Conn
-	tables []copy.Table
-	ranges []vindex.KeyRange
-	// asked is that of overheard.
-	asked func(query string)
+// fixture holds a source and the two targets of a split. One table is sharded by an integer and one by a string.
+type fixture struct {
+	t       *testing.T
+	source  *servers.Server
+	targets [2]*servers.Server
+	from    *client.Conn
+	tables  []copy.Table
+	ranges  []vindex.KeyRange
+	// onQuery is the hook that dialObserved calls.
+	onQuery func(query string)
 }
 
 func dial(ctx context.Context, s *servers.Server, session []string) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: session})
 }
 
-func (b *bed) dial(s *servers.Server) *client.Conn {
+func (b *fixture) dial(s *servers.Server) *client.Conn {
 	b.t.Helper()
-	c, err := dial(b.t.Context(), s, apply.Session())
+	c, err := dial(b.t.Context(), s, apply.SessionSQL())
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func (b *bed) dial(s *servers.Server) *client.Conn {
 	return c
 }
 
-func (b *bed) run(c *client.Conn, statements ...string) {
+func (b *fixture) run(c *client.Conn, statements ...string) {
 	b.t.Helper()
 	for _, s := range statements {
 		if _, err := c.Exec(b.t.Context(), s); err != nil {
@@ -61,9 +61,9 @@ func (b *bed) run(c *client.Conn, statements ...string) {
 	}
 }
 
-func newBed(t *testing.T, family string) *bed {
+func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	b := &bed{t: t, source: servers.Start(t, family)}
+	b := &fixture{t: t, source: servers.Start(t, flavorKind)}
 	b.from = b.dial(b.source)
 	definitions := []string{
 		"CREATE DATABASE shop", "USE shop",
@@ -71,7 +71,7 @@ func newBed(t *testing.T, family string) *bed {
 		"CREATE TABLE word (word VARCHAR(40) PRIMARY KEY, n INT(6) ZEROFILL, doc JSON)",
 	}
 	b.run(b.from, definitions...)
-	sequence := fmt.Sprintf("SELECT a.n + 100 * b.n + 10000 * c.n + 1 AS n FROM (%[1]s) a, (%[1]s) b, (%[2]s) c", numbers(100), numbers(rows/10_000))
+	sequence := fmt.Sprintf("SELECT a.n + 100 * b.n + 10000 * c.n + 1 AS n FROM (%[1]s) a, (%[1]s) b, (%[2]s) c", numbers(100), numbers(initialRows/10_000))
 	b.run(b.from, "INSERT INTO item (id, u, name, price, at, kind) SELECT n, n, CONCAT('é ', n), n / 7, '2026-01-01' + INTERVAL n SECOND, 1 + n % 2 FROM ("+sequence+") s",
 		`INSERT INTO word SELECT CONCAT('wörd ', n), n, CONCAT('{"n": ', n, '}') FROM (`+sequence+") s")
 	var err error
@@ -82,28 +82,28 @@ func newBed(t *testing.T, family string) *bed {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, how := range []struct{ vindex, column string }{{"hash", "id"}, {"xxhash", "word"}} {
-		v, err := vindex.New(how.vindex, "v", nil, vindex.Options{})
+	for i, spec := range []struct{ vindex, column string }{{"hash", "id"}, {"xxhash", "word"}} {
+		v, err := vindex.New(spec.vindex, "v", nil, vindex.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		p, err := tables[i].Placement(v, []string{how.column})
+		p, err := tables[i].Placement(v, []string{spec.column})
 		if err != nil {
 			t.Fatal(err)
 		}
-		b.tables = append(b.tables, copy.Table{Table: tables[i], Place: p})
+		b.tables = append(b.tables, copy.Table{Table: tables[i], Placement: p})
 	}
 	start := b.position().String()
-	for i := range b.split {
-		b.split[i] = servers.StartWith(t, family, servers.Options{ServerID: uint32(i + 2), Safe: true})
-		c := b.dial(b.split[i])
+	for i := range b.targets {
+		b.targets[i] = servers.StartWith(t, flavorKind, servers.Options{ServerID: uint32(i + 2), Durable: true})
+		c := b.dial(b.targets[i])
 		b.run(c, definitions...)
-		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", "CREATE TABLE "+move.DoubtTable+" ("+move.DoubtDefinition+")", move.CreateStream("s", 0, start, ""))
+		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")", move.CreateStreamSQL("s", 0, start, ""))
 	}
 	return b
 }
 
-// numbers is a query for the numbers below n.
+// numbers returns a query for the integers below n.
 func numbers(n int) string {
 	out := make([]string, n)
 	for i := range out {
@@ -112,7 +112,7 @@ func numbers(n int) string {
 	return strings.Join(out, " UNION ALL ")
 }
 
-func (b *bed) position() gtid.Position {
+func (b *fixture) position() gtid.Position {
 	b.t.Helper()
 	fl, _, err := flavor.Detect(b.from.ServerVersion())
 	if err != nil {
@@ -126,7 +126,7 @@ func (b *bed) position() gtid.Position {
 	for i, c := range columns {
 		state[c.Name] = rows[0][i].String()
 	}
-	p, err := gtid.Parse(fl.Family(), *fl.ParseState(state).Executed)
+	p, err := gtid.Parse(fl.Kind(), *fl.ParseState(state).Executed)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -134,13 +134,13 @@ func (b *bed) position() gtid.Position {
 }
 
 // write changes both tables until ctx ends.
-func (b *bed) write(ctx context.Context, wg *sync.WaitGroup) {
+func (b *fixture) write(ctx context.Context, wg *sync.WaitGroup) {
 	for range 3 {
 		c := b.dial(b.source)
 		b.run(c, "USE shop")
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				id, u := 1+rand.IntN(rows+100), 1+rand.IntN(rows+100)
+				id, u := 1+rand.IntN(initialRows+100), 1+rand.IntN(initialRows+100)
 				for _, q := range []string{
 					fmt.Sprintf("REPLACE INTO item (id, u, name) VALUES (%d, %d, 'new')", id, u), fmt.Sprintf("UPDATE IGNORE item SET u = %d, price = 0.1 WHERE id = %d", u, id),
 					fmt.Sprintf("DELETE FROM item WHERE id = %d", id), fmt.Sprintf("UPDATE IGNORE item SET id = %d WHERE id = %d", id, u),
@@ -156,30 +156,30 @@ func (b *bed) write(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// copy copies until the targets are at the position that until says, or something fails.
-func (b *bed) copy(epoch uint64, until func(copy.Progress) bool) (last copy.Progress, err error) {
+// copy runs the copier until an error occurs or until returns true.
+func (b *fixture) copy(epoch uint64, until func(copy.Progress) bool) (last copy.Progress, err error) {
 	b.t.Helper()
 	cfg := copy.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
-		Told: func(p copy.Progress) error {
+		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
+		OnProgress: func(p copy.Progress) error {
 			if last = p; until(p) {
-				return errEnough
+				return errStop
 			}
 			return nil
 		},
 	}
-	for i, s := range b.split {
-		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), Lanes: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i]})
+	for i, s := range b.targets {
+		cfg.Targets = append(cfg.Targets, copy.Target{Conn: b.dial(s), ExtraConns: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i]})
 	}
-	err = once(b.t.Context(), cfg)
+	err = runOnce(b.t.Context(), cfg)
 	return last, err
 }
 
-// once runs a copy, and ends its sessions as an agent does: one that was broken off may have a transaction open, for which the next copy would wait.
-func once(ctx context.Context, cfg copy.Config) error {
+// runOnce runs the copier and closes its sessions, as the agent does. An interrupted run can leave a transaction open, which would block the next run.
+func runOnce(ctx context.Context, cfg copy.Config) error {
 	defer func() {
 		for _, to := range cfg.Targets {
-			for _, c := range append(to.Lanes, to.Conn) {
+			for _, c := range append(to.ExtraConns, to.Conn) {
 				c.Close()
 			}
 		}
@@ -187,62 +187,62 @@ func once(ctx context.Context, cfg copy.Config) error {
 	return copy.Run(ctx, cfg)
 }
 
-var errEnough = errors.New("far enough")
+var errStop = errors.New("stopped by the test")
 
-// TestSplit: two tables are split over two servers while they are written to, and while one of the servers is killed. In the end each row is on its server, and nowhere else.
+// TestSplit splits two tables across two servers under write load and kills the targets during the copy. Each row must end up only on its own target.
 func TestSplit(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			b := newFixture(t, flavorKind)
 			ctx, stop := context.WithCancel(t.Context())
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer stop()
 			b.write(ctx, &wg)
-			for epoch, part := range []int{2, 5} {
+			for epoch, batches := range []int{2, 5} {
 				killed := false
 				p, err := b.copy(uint64(epoch+1), func(p copy.Progress) bool {
-					if p.Part >= part && !killed {
+					if p.Batches >= batches && !killed {
 						killed = true
-						if err := b.split[epoch].Kill(); err != nil {
+						if err := b.targets[epoch].Kill(); err != nil {
 							t.Error(err)
 						}
 					}
 					return false
 				})
 				if err == nil || errors.Is(err, apply.ErrSuperseded) {
-					t.Fatalf("a target died, and the copy says %v", err)
+					t.Fatalf("copier returned %v after a target was killed", err)
 				}
-				t.Logf("killed a target after %d parts, %d rows: %v", p.Part, p.Rows, err)
-				if err := b.split[epoch].StartAgain(t.Context()); err != nil {
+				t.Logf("killed a target after %d chunk batches, %d rows: %v", p.Batches, p.Rows, err)
+				if err := b.targets[epoch].Restart(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
-			began := time.Now()
+			start := time.Now()
 			var end gtid.Position
 			p, err := b.copy(3, func(p copy.Progress) bool {
 				if !end.Known() && p.Done {
-					t.Logf("copied after %v", time.Since(began))
+					t.Logf("copied after %v", time.Since(start))
 					stop()
 					wg.Wait()
-					b.run(b.from, "REPLACE INTO item (id, u) VALUES (1, 1)") // something must come for the copy to tell
+					b.run(b.from, "REPLACE INTO item (id, u) VALUES (1, 1)") // trigger a progress report
 					end = b.position()
 				}
 				return end.Known() && p.Position.Contains(end).IsTrue()
 			})
-			if !errors.Is(err, errEnough) {
+			if !errors.Is(err, errStop) {
 				t.Fatalf("after %+v: %v", p, err)
 			}
-			b.right()
+			b.checkSplit()
 		})
 	}
 }
 
-// TestPreparedElsewhere: a copy that was stopped between the halves of an XA transaction in another database goes on behind it; one in a copied table ends it.
-func TestPreparedElsewhere(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+// TestPreparedXAInOtherDatabase checks that the copier can resume between XA PREPARE and XA COMMIT of a transaction in another database. A prepared transaction on a copied table must stop it.
+func TestPreparedXAInOtherDatabase(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			b := newFixture(t, flavorKind)
 			other := b.dial(b.source)
 			b.run(other, "CREATE DATABASE elsewhere", "CREATE TABLE elsewhere.t (id INT PRIMARY KEY)")
 			for epoch, statements := range [][]string{
@@ -250,36 +250,36 @@ func TestPreparedElsewhere(t *testing.T) {
 				{"XA COMMIT 'x'", "UPDATE shop.item SET name = 'behind' WHERE id < 9"},
 			} {
 				b.run(other, statements...)
-				if _, err := b.copy(uint64(epoch+1), reached(b.position())); !errors.Is(err, errEnough) {
-					t.Fatalf("behind %q: %v", statements, err)
+				if _, err := b.copy(uint64(epoch+1), reached(b.position())); !errors.Is(err, errStop) {
+					t.Fatalf("after %q: %v", statements, err)
 				}
 			}
 			b.run(other, "XA START 'x'", "DELETE FROM shop.item WHERE id < 9", "XA END 'x'", "XA PREPARE 'x'", "XA ROLLBACK 'x'")
 			if _, err := b.copy(3, reached(b.position())); !errors.Is(err, feed.ErrPrepared) {
-				t.Errorf("behind one in a copied table: %v", err)
+				t.Errorf("after XA PREPARE on a copied table: %v", err)
 			}
-			b.right()
+			b.checkSplit()
 		})
 	}
 }
 
-// right checks that each row of the source is on the target whose range has it, and that the targets have no others.
-func (b *bed) right() {
+// checkSplit checks that each source row is on the target that owns its keyspace ID, and that the targets have no other rows.
+func (b *fixture) checkSplit() {
 	b.t.Helper()
 	for _, table := range b.tables {
 		all := b.read(b.from, table)
-		for i, s := range b.split {
-			there := b.read(b.dial(s), table)
-			for key, row := range there {
+		for i, s := range b.targets {
+			onTarget := b.read(b.dial(s), table)
+			for key, row := range onTarget {
 				if all[key] != row {
 					b.t.Fatalf("target %d has %s in %s, and the source %s", i, row, table, all[key])
 				}
 				delete(all, key)
 			}
-			if len(there) < rows/20 { // the writers delete many
-				b.t.Errorf("target %d has %d rows of %s", i, len(there), table)
+			if len(onTarget) < initialRows/20 { // the writers delete many
+				b.t.Errorf("target %d has %d rows of %s", i, len(onTarget), table)
 			}
-			b.placed(b.dial(s), table, b.ranges[i])
+			b.checkKeyRange(b.dial(s), table, b.ranges[i])
 		}
 		for key, row := range all {
 			b.t.Fatalf("no target has row %s of %s: %s; %d rows are missing", key, table, row, len(all))
@@ -287,9 +287,9 @@ func (b *bed) right() {
 	}
 }
 
-func (b *bed) read(c *client.Conn, table copy.Table) map[string]string {
+func (b *fixture) read(c *client.Conn, table copy.Table) map[string]string {
 	b.t.Helper()
-	_, rows, err := c.QueryAll(b.t.Context(), table.Rows(move.Range{}))
+	_, rows, err := c.QueryAll(b.t.Context(), table.RowDigestsSQL(move.Range{}))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -300,23 +300,23 @@ func (b *bed) read(c *client.Conn, table copy.Table) map[string]string {
 	return out
 }
 
-func (b *bed) placed(c *client.Conn, table copy.Table, own vindex.KeyRange) {
+func (b *fixture) checkKeyRange(c *client.Conn, table copy.Table, keyRange vindex.KeyRange) {
 	b.t.Helper()
-	rows, err := c.Query(b.t.Context(), table.Place.Rows(move.Range{}))
+	rows, err := c.Query(b.t.Context(), table.Placement.ValuesSQL(move.Range{}))
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	defer rows.Close()
 	for rows.Next() {
-		if id, ok, err := table.Place.ID(rows.Values(), make([]byte, 64)); err != nil || !ok || !own.Contains(id) {
-			b.t.Fatalf("row %q of %s does not belong into %s (%v)", rows.Values(), table, own.Name(), err)
+		if id, ok, err := table.Placement.KeyspaceID(rows.Values(), make([]byte, 64)); err != nil || !ok || !keyRange.Contains(id) {
+			b.t.Fatalf("row %q of %s is outside key range %s (%v)", rows.Values(), table, keyRange.Name(), err)
 		}
 	}
 }
 
-// TestAltered: a change of a copied table's definition ends the copy, one of another table does not.
-func TestAltered(t *testing.T) {
-	b := newBed(t, servers.MariaDB)
+// TestAlterStopsCopy checks that DDL on a copied table stops the copier and DDL on another table does not.
+func TestAlterStopsCopy(t *testing.T) {
+	b := newFixture(t, servers.MariaDB)
 	altered := false
 	_, err := b.copy(1, func(p copy.Progress) bool {
 		if p.Done && !altered {
@@ -330,23 +330,23 @@ func TestAltered(t *testing.T) {
 	}
 }
 
-// TestMany: however many targets there are, the source's binary log is read once. 64 ranges are shared by two servers.
-func TestMany(t *testing.T) {
+// TestManyTargetsShareBinlogReader checks that the source's binlog is read once regardless of the number of targets. Two servers host 64 key ranges.
+func TestManyTargetsShareBinlogReader(t *testing.T) {
 	const targets = 64
-	b := newBed(t, servers.MariaDB)
+	b := newFixture(t, servers.MariaDB)
 	ranges, err := vindex.SplitEven(targets)
 	if err != nil {
 		t.Fatal(err)
 	}
 	start := b.position().String()
-	cfg := copy.Config{Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.Session()) }, ServerID: 99, Tables: b.tables, Epoch: 1}
+	cfg := copy.Config{Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, ServerID: 99, Tables: b.tables, Epoch: 1}
 	for i, r := range ranges {
-		c, id := b.dial(b.split[i%2]), fmt.Sprint("many ", i)
-		b.run(c, move.CreateStream(id, 0, start, ""))
+		c, id := b.dial(b.targets[i%2]), fmt.Sprint("many ", i)
+		b.run(c, move.CreateStreamSQL(id, 0, start, ""))
 		cfg.Targets = append(cfg.Targets, copy.Target{Conn: c, Stream: id, Range: r})
 	}
 	readers := -1
-	cfg.Told = func(p copy.Progress) error {
+	cfg.OnProgress = func(p copy.Progress) error {
 		if !p.Done {
 			return nil
 		}
@@ -354,14 +354,14 @@ func TestMany(t *testing.T) {
 		if err == nil {
 			readers, err = strconv.Atoi(rows[0][0].String())
 		}
-		return errors.Join(err, errEnough)
+		return errors.Join(err, errStop)
 	}
-	if err := copy.Run(t.Context(), cfg); !errors.Is(err, errEnough) || readers != 1 {
-		t.Errorf("%d read the source's log, want one (%v)", readers, err)
+	if err := copy.Run(t.Context(), cfg); !errors.Is(err, errStop) || readers != 1 {
+		t.Errorf("the source has %d binlog readers, want 1 (%v)", readers, err)
 	}
 	for _, table := range b.tables {
 		all := b.read(b.from, table)
-		for _, s := range b.split {
+		for _, s := range b.targets {
 			for key, row := range b.read(b.dial(s), table) {
 				if all[key] != row {
 					t.Fatalf("a target has %s in %s, and the source %s", row, table, all[key])
@@ -375,17 +375,17 @@ func TestMany(t *testing.T) {
 	}
 }
 
-// TestLarge: transactions that are too large to be kept in memory come into the copy whole, while the tables are copied and afterwards.
-func TestLarge(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b := newBed(t, family)
+// TestLargeTransactions checks that transactions too large for memory are applied atomically, during and after the copy phase.
+func TestLargeTransactions(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			b := newFixture(t, flavorKind)
 			large := func(n, bytes int) {
 				b.run(b.from, fmt.Sprintf("UPDATE word SET n = %d, doc = JSON_OBJECT('x', REPEAT('y', %d))", n, bytes))
 			}
-			reader, changed := b.dial(b.split[0]), false
+			reader, changed := b.dial(b.targets[0]), false
 			var end gtid.Position
-			var looking sync.WaitGroup
+			var wg sync.WaitGroup
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			p, err := b.copy(1, func(p copy.Progress) bool {
@@ -394,11 +394,11 @@ func TestLarge(t *testing.T) {
 					changed = true
 					large(1, 2000)
 				case p.Done && !end.Known():
-					looking.Go(func() {
+					wg.Go(func() {
 						for ctx.Err() == nil {
 							_, rows, err := reader.QueryAll(t.Context(), "SELECT COUNT(DISTINCT n) FROM shop.word")
 							if err != nil || rows[0][0].String() != "1" {
-								t.Errorf("the copy has %v numbers (%v)", rows, err)
+								t.Errorf("the target has %v distinct values, want 1 (%v)", rows, err)
 								return
 							}
 						}
@@ -409,11 +409,11 @@ func TestLarge(t *testing.T) {
 				return end.Known() && p.Position.Contains(end).IsTrue()
 			})
 			stop()
-			looking.Wait()
-			if !errors.Is(err, errEnough) {
+			wg.Wait()
+			if !errors.Is(err, errStop) {
 				t.Fatalf("after %+v: %v", p, err)
 			}
-			b.right()
+			b.checkSplit()
 		})
 	}
 }

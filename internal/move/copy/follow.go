@@ -16,29 +16,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// finish lets Config.Finish do its work while changes are followed, and then says that the copy is complete.
-func (c *copier) finish(ctx context.Context) error {
-	if c.now.Done {
+// finishCopy runs Config.PostCopy while replicating changes, and then marks the copy phase as complete.
+func (c *copier) finishCopy(ctx context.Context) error {
+	if c.progress.Done {
 		return nil
 	}
-	if c.Finish != nil {
+	if c.PostCopy != nil {
 		ctx, cancel := context.WithCancel(ctx)
-		ended := make(chan error, 1)
+		done := make(chan error, 1)
 		go func() {
-			ended <- c.Finish(ctx)
-			c.feed.Wake()
+			done <- c.PostCopy(ctx)
+			c.tailer.Wake()
 		}()
 		var err error
-		for over := false; !over && err == nil; {
+		for finished := false; !finished && err == nil; {
 			select {
-			case err = <-ended:
-				over = true
+			case err = <-done:
+				finished = true
 			default:
-				err = c.follow(ctx)
+				err = c.replicate(ctx)
 			}
-			if err != nil && !over {
+			if err != nil && !finished {
 				cancel()
-				<-ended
+				<-done
 			}
 		}
 		cancel()
@@ -46,83 +46,82 @@ func (c *copier) finish(ctx context.Context) error {
 			return err
 		}
 	}
-	next := c.now
+	next := c.progress
 	next.Done = true
-	return c.send(ctx, c.batches(), next)
+	return c.send(ctx, c.newBatches(), next)
 }
 
-// gather is how long after a few changes the next ones are taken at the earliest. Each load costs every target a durable commit, also one that gets none of its rows: one for each
-// of 200 small transactions in a second took a fifth of two processors.
-const gather = 20 * time.Millisecond
+// coalesceDelay is the minimum delay between a small set of changes and the next read. Each write job costs a durable commit on every target, even one that receives no rows. One job per transaction, at 200 small transactions per second, used 20% of two CPUs.
+const coalesceDelay = 20 * time.Millisecond
 
-// follow writes the changes that are there.
-func (c *copier) follow(ctx context.Context) error {
-	if rest := time.Until(c.gathered); rest > 0 {
+// replicate reads the available binlog transactions and queues them for the targets.
+func (c *copier) replicate(ctx context.Context) error {
+	if delay := time.Until(c.nextReadAt); delay > 0 {
 		select {
-		case <-time.After(rest):
+		case <-time.After(delay):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
-	txns, err := c.feed.Next(ctx)
+	txns, err := c.tailer.Next(ctx)
 	if err != nil || len(txns) == 0 {
 		return err
 	}
-	backlog := !few(txns)
+	backlog := !isSmall(txns)
 	if !backlog {
-		c.gathered = time.Now().Add(gather)
-	} else if err := c.holdUp(ctx, txns); err != nil {
+		c.nextReadAt = time.Now().Add(coalesceDelay)
+	} else if err := c.throttleBacklog(ctx, txns); err != nil {
 		return err
 	}
-	l := c.newLoad()
-	for _, run := range c.runs(txns) {
-		batches := c.batches()
-		if err := c.collect(run, batches, backlog && c.now.Copied); err != nil {
-			return c.sendBefore(ctx, batches, err)
+	job := c.newJob()
+	for _, group := range c.splitGroups(txns) {
+		batches := c.newBatches()
+		if err := c.collect(group, batches, backlog && c.progress.Copied); err != nil {
+			return c.flushBeforeDDL(ctx, batches, err)
 		}
-		if err := c.add(l, batches, c.now); err != nil {
+		if err := c.addGroup(job, batches, c.progress); err != nil {
 			return err
 		}
 	}
-	return c.hand(ctx, l)
+	return c.enqueue(ctx, job)
 }
 
-// holdUp tells Config.Backlog of transactions, unless those that change the copied tables are few.
-func (c *copier) holdUp(ctx context.Context, txns []feed.Txn[[]Change]) error {
-	if c.Backlog == nil || c.within {
+// throttleBacklog calls Config.ThrottleBacklog, unless the changes to the copied tables are small.
+func (c *copier) throttleBacklog(ctx context.Context, txns []feed.Txn[[]Change]) error {
+	if c.ThrottleBacklog == nil || c.inTxn {
 		return nil
 	}
-	own := slices.DeleteFunc(slices.Clone(txns), func(t feed.Txn[[]Change]) bool { return len(t.Rows) == 0 })
-	if len(own) == 0 || few(own) {
+	relevant := slices.DeleteFunc(slices.Clone(txns), func(t feed.Txn[[]Change]) bool { return len(t.Rows) == 0 })
+	if len(relevant) == 0 || isSmall(relevant) {
 		return nil
 	}
-	return c.Backlog(ctx, c.now, own[0].Time)
+	return c.ThrottleBacklog(ctx, c.progress, relevant[0].Time)
 }
 
-// few says that transactions are no backlog: they are whole, and would not fill the memory if many times as much came.
-func few(txns []feed.Txn[[]Change]) bool {
+// isSmall reports whether txns are complete and use only a small fraction of the read-ahead buffer, which means that there is no backlog.
+func isSmall(txns []feed.Txn[[]Change]) bool {
 	size := 0
 	for i := range txns {
 		size += txns[i].Size
 	}
-	return size < ahead/16 && !txns[len(txns)-1].More
+	return size < readAheadBytes/16 && !txns[len(txns)-1].More
 }
 
-// leastRun is from how many changes on they are worth a session of their own: at 20 µs each they take ten times as long as the commit that this costs.
-const leastRun = 500
+// minGroupChanges is the minimum number of changes that justifies a separate session. At 20 µs each, they take ten times as long as the extra commit.
+const minGroupChanges = 500
 
-// runs cuts transactions into runs of about as many changes, at most one for each session with a target. It is a single one with statements, or parts of a transaction.
-func (c *copier) runs(txns []feed.Txn[[]Change]) [][]feed.Txn[[]Change] {
-	left, plain := 0, !c.within
+// splitGroups divides transactions into groups with similar numbers of changes, at most one per target session. It returns a single group if there are statements or partial transactions.
+func (c *copier) splitGroups(txns []feed.Txn[[]Change]) [][]feed.Txn[[]Change] {
+	left, splittable := 0, !c.inTxn
 	for _, t := range txns {
-		left, plain = left+len(t.Rows), plain && !t.More && len(t.Statements) == 0
+		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0
 	}
-	n := left / leastRun
+	n := left / minGroupChanges
 	for _, t := range c.Targets {
-		n = min(n, 1+len(t.Lanes))
+		n = min(n, 1+len(t.ExtraConns))
 	}
 	var out [][]feed.Txn[[]Change]
-	for size, i := 0, 0; plain && n > 1 && i < len(txns)-1; {
+	for size, i := 0, 0; splittable && n > 1 && i < len(txns)-1; {
 		size += len(txns[i].Rows)
 		if i++; size >= left/n {
 			out, txns = append(out, txns[:i]), txns[i:]
@@ -132,107 +131,108 @@ func (c *copier) runs(txns []feed.Txn[[]Change]) [][]feed.Txn[[]Change] {
 	return append(out, txns)
 }
 
-// sendBefore sends what was collected before an altered table has ended that, and returns why it ended.
-func (c *copier) sendBefore(ctx context.Context, batches [][]*move.Batch, why error) error {
-	if !errors.Is(why, ErrAltered) {
-		return why
+// flushBeforeDDL queues the changes collected so far if cause is ErrAltered. It returns cause unless queuing fails.
+func (c *copier) flushBeforeDDL(ctx context.Context, batches [][]*move.Batch, cause error) error {
+	if !errors.Is(cause, ErrAltered) {
+		return cause
 	}
-	return cmp.Or(c.send(ctx, batches, c.now), why)
+	return cmp.Or(c.send(ctx, batches, c.progress), cause)
 }
 
-// batches makes an empty batch for each table of each target.
-func (c *copier) batches() [][]*move.Batch {
+// newBatches creates an empty batch for each table of each target.
+func (c *copier) newBatches() [][]*move.Batch {
 	out := make([][]*move.Batch, len(c.Targets))
 	for i := range out {
-		for _, t := range c.into {
+		for _, t := range c.targetTables {
 			b := t.NewBatch()
-			b.Mingled = len(c.Targets[i].Others) > 0
+			b.Interleaved = len(c.Targets[i].OtherStreams) > 0
 			out[i] = append(out[i], b)
 		}
 	}
 	return out
 }
 
-// collect puts the changes of transactions into the batches of the targets that lack them. Without edits rows are written whole. That must be while a target may lack a row, or have it from a
-// later time; and it is worth its cost as long as the stream keeps up, since it mends rows that somebody has changed on a target and that never stand still for a comparison.
-func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch, edits bool) error {
+// collect adds the changes of txns to the batches of the targets that have not applied them.
+//
+// Unless allowEdits is true, it writes full rows. That is required while a target may lack a row or hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows that were modified on a target and change too often for a diff to compare.
+func (c *copier) collect(txns []feed.Txn[[]Change], batches [][]*move.Batch, allowEdits bool) error {
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
-			if err := c.statement(q); err != nil {
-				if err = c.byPolicy(&txn, q, err); err != nil {
+			if err := c.checkStatement(q); err != nil {
+				if err = c.applyDDLPolicy(&txn, q, err); err != nil {
 					return err
 				}
 			}
 		}
 		for i := range c.Targets {
-			if txn.ID.In(c.have[i]) { // it was further than others when this run began
+			if txn.ID.In(c.startPositions[i]) { // this target was ahead when the run started
 				continue
 			}
 			for k := range txn.Rows {
 				change := &txn.Rows[k]
 				var before, after move.Row
-				if change.From == i || change.From == everywhere {
+				if change.From == i || change.From == allTargets {
 					before = change.Before
 				}
-				if change.To == i || change.To == everywhere {
+				if change.To == i || change.To == allTargets {
 					after = change.After
 				}
-				if !edits {
-					after = after.Whole()
+				if !allowEdits {
+					after = after.WithoutEdit()
 				}
-				batches[i][change.Table].Change(before, after)
+				batches[i][change.Table].AddChange(before, after)
 			}
 		}
-		if c.within = txn.More; !c.within {
-			c.tally.Add(txn.ID)
+		if c.inTxn = txn.More; !c.inTxn {
+			c.tracker.Add(txn.ID)
 		}
-		c.now.Changes += uint64(len(txn.Rows))
-		c.now.Committed, c.now.Undecided = txn.Time, txn.Undecided
+		c.progress.Changes += uint64(len(txn.Rows))
+		c.progress.Committed, c.progress.PendingXA = txn.Time, txn.PendingXA
 	}
 	return nil
 }
 
-// harmless statements change neither rows nor definitions of tables, and neither do those about bystanders, whatever these are called.
+// Statements with one of ignoredVerbs change neither rows nor table definitions. The same holds for statements on ignoredObjects, whatever the object's name.
 var (
-	harmless   = []string{"ANALYZE", "CHECK", "OPTIMIZE", "GRANT", "REVOKE", "FLUSH"}
-	bystanders = []string{"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE", "LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM"}
+	ignoredVerbs   = []string{"ANALYZE", "CHECK", "OPTIMIZE", "GRANT", "REVOKE", "FLUSH"}
+	ignoredObjects = []string{"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE", "LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM"}
 )
 
-// statement refuses statements that may concern the copied tables.
-func (c *copier) statement(q feed.Statement) error {
-	q.Text = bare(q.Text)
+// checkStatement returns ErrAltered for a statement that may affect a copied table.
+func (c *copier) checkStatement(q feed.Statement) error {
+	q.Text = stripComments(q.Text)
 	words := strings.Fields(strings.ToUpper(q.Text))
-	if len(words) == 0 || slices.Contains(harmless, words[0]) || gate.IsOwn(q.Text) || counts(words) || account(words) {
+	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || gate.IsWriteBlockStatement(q.Text) || isHarmlessAlter(words) || isAccountSet(words) {
 		return nil
 	}
 	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
-		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || idle(x)) {
+		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x)) {
 			return nil
 		} else if ok && slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object) && len(x.Tables) > 0 {
-			return c.altered(q, x.Tables)
+			return c.checkTables(q, x.Tables)
 		}
 	}
 	if len(words) > 2 && words[1] == "OR" && words[2] == "REPLACE" {
 		words = slices.Delete(words, 1, 3)
 	}
-	whole, text := len(words) > 1 && (words[1] == "DATABASE" || words[1] == "SCHEMA"), q.Text
+	isDatabaseDDL, text := len(words) > 1 && (words[1] == "DATABASE" || words[1] == "SCHEMA"), q.Text
 	if words[0] == "CREATE" {
-		text = made(q.Text)
+		text = createTarget(q.Text)
 	}
 	for _, t := range c.Tables {
-		here := move.Mentions(text, t.Database)
-		if whole && here || !whole && (here || q.Database == t.Database) && move.Mentions(text, t.Name) {
+		namesDatabase := move.Mentions(text, t.Database)
+		if isDatabaseDDL && namesDatabase || !isDatabaseDDL && (namesDatabase || q.Database == t.Database) && move.Mentions(text, t.Name) {
 			return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
 		}
 	}
 	return nil
 }
 
-// bare is a statement without its comments, but for those that servers execute.
-func bare(text string) string { return blank(text, parse.Mode{}, parse.SlotComment) }
+// stripComments removes comments from a statement, except for executable comments.
+func stripComments(text string) string { return blankOut(text, parse.Mode{}, parse.SlotComment) }
 
-// blank is a statement with spaces in the place of comments or literals.
-func blank(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
+// blankOut replaces the given kinds of comments or literals with spaces.
+func blankOut(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
 	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
 	if !ok {
 		return text
@@ -246,30 +246,29 @@ func blank(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
 	return string(out)
 }
 
-// idle says that a statement changes no table and no database that is there.
-func idle(x *parse.DDLStmt) bool {
-	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") || slices.Contains(bystanders, x.Object)
+// isHarmlessDDL reports whether a statement leaves all existing tables and databases unchanged.
+func isHarmlessDDL(x *parse.DDLStmt) bool {
+	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") || slices.Contains(ignoredObjects, x.Object)
 }
 
-// account says that a statement is SET PASSWORD or SET DEFAULT ROLE; MariaDB's SET STATEMENT .. FOR may have any other in it.
-func account(words []string) bool {
+// isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET statements are not safe, because MariaDB's SET STATEMENT ... FOR can wrap any statement.
+func isAccountSet(words []string) bool {
 	return len(words) > 1 && words[0] == "SET" && (words[1] == "PASSWORD" || words[1] == "DEFAULT")
 }
 
-// counts says that a statement only says how a table is to count on, as a switch does: ALTER TABLE name AUTO_INCREMENT = number. Nor does DISABLE KEYS change a table that can be
-// copied, which mysqldump writes around its rows as /*!40000 ALTER TABLE name DISABLE KEYS */.
-func counts(words []string) bool {
+// isHarmlessAlter reports whether a statement is an ALTER TABLE that can be ignored. A cutover runs ALTER TABLE name AUTO_INCREMENT = number. mysqldump wraps rows in /*!40000 ALTER TABLE name DISABLE KEYS */ and ENABLE KEYS, which have no effect on a table that can be copied.
+func isHarmlessAlter(words []string) bool {
 	words = slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "/*!40000" || w == "*/" })
 	if len(words) < 4 || words[0] != "ALTER" || words[1] != "TABLE" {
 		return false
 	}
-	what := strings.Join(words[3:], " ")
-	number, is := strings.CutPrefix(strings.ReplaceAll(what, " ", ""), "AUTO_INCREMENT=")
-	return is && strings.Trim(number, "0123456789") == "" || what == "DISABLE KEYS" || what == "ENABLE KEYS"
+	clause := strings.Join(words[3:], " ")
+	number, is := strings.CutPrefix(strings.ReplaceAll(clause, " ", ""), "AUTO_INCREMENT=")
+	return is && strings.Trim(number, "0123456789") == "" || clause == "DISABLE KEYS" || clause == "ENABLE KEYS"
 }
 
-// altered refuses a statement that changes one of the copied tables.
-func (c *copier) altered(q feed.Statement, tables []parse.TableName) error {
+// checkTables returns ErrAltered if tables includes a copied table.
+func (c *copier) checkTables(q feed.Statement, tables []parse.TableName) error {
 	for _, t := range c.Tables {
 		for _, other := range tables {
 			if strings.EqualFold(other.Name.Name, t.Name) && strings.EqualFold(cmp.Or(other.Schema.Name, q.Database), t.Database) {
@@ -280,9 +279,8 @@ func (c *copier) altered(q feed.Statement, tables []parse.TableName) error {
 	return nil
 }
 
-// made is what a CREATE statement may change of what is there: of a table its name, since OR REPLACE may stand before it, of things that are no tables nothing, and else the whole
-// text: an index or a trigger is one of a table.
-func made(text string) string {
+// createTarget returns the part of a CREATE statement that can name an affected table. For a table this is its name, because of OR REPLACE. For objects unrelated to tables it is "". For anything else, such as an index or a trigger, it is the whole text.
+func createTarget(text string) string {
 	words := strings.Fields(text)
 	for i, w := range words {
 		switch strings.ToUpper(w) {

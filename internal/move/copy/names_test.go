@@ -8,16 +8,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/feed"
 )
 
-// TestStatement: a statement that changes a copied table, or its place, ends the copy, and one that only mentions it does not.
-func TestStatement(t *testing.T) {
+// TestCheckStatement checks that a statement stops the copier if it changes a copied table or its database, but not if it only mentions the table.
+func TestCheckStatement(t *testing.T) {
 	item, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &copier{Config: Config{Tables: []Table{{Table: item}}}}
 	for _, s := range []struct {
-		text string
-		ends bool
+		text     string
+		wantStop bool
 	}{
 		{"ALTER TABLE item ADD x INT", true}, {"DROP TABLE `item`", true}, {"TRUNCATE item", true}, {"CREATE INDEX x ON item (id)", true}, {"DROP DATABASE shop", true},
 		{"CREATE DEFINER=`a`@`%` TRIGGER t BEFORE INSERT ON item FOR EACH ROW SET @a = 1", true}, {"CREATE OR REPLACE TABLE item (a INT)", true}, {"RENAME TABLE item TO old", true},
@@ -39,11 +39,11 @@ func TestStatement(t *testing.T) {
 		{"/*!40000 ALTER TABLE `item` DISABLE KEYS */", false}, {"/*!40000 ALTER TABLE `item` ENABLE KEYS */", false}, {"ALTER TABLE item DISABLE KEYS, ADD x INT", true},
 		{"CREATE TRIGGER t AFTER INSERT ON other FOR EACH ROW BEGIN DELETE FROM item; END", false}, {"CREATE DEFINER=`a`@`%` TRIGGER t AFTER INSERT ON item FOR EACH ROW DELETE FROM other", true},
 	} {
-		if err := c.statement(feed.Statement{Database: "shop", Text: s.text}); (err != nil) != s.ends {
+		if err := c.checkStatement(feed.Statement{Database: "shop", Text: s.text}); (err != nil) != s.wantStop {
 			t.Errorf("%s: %v", s.text, err)
 		}
-		if err := c.statement(feed.Statement{Database: "elsewhere", Text: s.text}); err != nil && !strings.Contains(s.text, "shop") {
-			t.Errorf("%s, elsewhere: %v", s.text, err)
+		if err := c.checkStatement(feed.Statement{Database: "elsewhere", Text: s.text}); err != nil && !strings.Contains(s.text, "shop") {
+			t.Errorf("%s, in another database: %v", s.text, err)
 		}
 	}
 }

@@ -10,153 +10,153 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// idleTime is how often a target hears from sessions that have nothing to do. Servers take them for dead after 60 s, of which one may have waited 50 s for another that waits for a lock.
-const idleTime = 5 * time.Second
+// keepAliveInterval is how often idle target sessions are pinged. The server closes them after 60 s, and a session may already have spent 50 s behind another session's lock wait.
+const keepAliveInterval = 5 * time.Second
 
-// load is what all targets are to write next: each its own rows, and how far the copy is with them.
-type load struct {
-	// runs are those of each target, as many for all of them.
-	runs [][]apply.Run
-	next Progress
-	// open says that it ends within a transaction, which the next one goes on with.
-	open bool
-	// left are the targets that have not written it yet; written is closed when there are none.
-	left    atomic.Int32
-	written chan struct{}
+// writeJob is a unit of work for all targets. It holds the rows for each target and the progress after them.
+type writeJob struct {
+	// groups holds the transaction groups of each target. All targets have the same number.
+	groups [][]apply.TxnGroup
+	next   Progress
+	// partial is true if the job ends inside a transaction that the next job continues.
+	partial bool
+	// remaining counts the targets that have not written the job. written is closed when it reaches zero.
+	remaining atomic.Int32
+	written   chan struct{}
 }
 
-func (c *copier) newLoad() *load {
-	l := &load{runs: make([][]apply.Run, len(c.writers)), written: make(chan struct{})}
-	l.left.Store(int32(len(c.writers)))
-	return l
+func (c *copier) newJob() *writeJob {
+	job := &writeJob{groups: make([][]apply.TxnGroup, len(c.writers)), written: make(chan struct{})}
+	job.remaining.Store(int32(len(c.writers)))
+	return job
 }
 
-// send hands a load of one run to all targets.
+// send queues a job with a single group for all targets.
 func (c *copier) send(ctx context.Context, batches [][]*move.Batch, next Progress) error {
-	l := c.newLoad()
-	if err := c.add(l, batches, next); err != nil {
+	job := c.newJob()
+	if err := c.addGroup(job, batches, next); err != nil {
 		return err
 	}
-	return c.hand(ctx, l)
+	return c.enqueue(ctx, job)
 }
 
-// add adds to a load what was collected until now.
-func (c *copier) add(l *load, batches [][]*move.Batch, next Progress) error {
-	now, err := c.tally.Position()
+// addGroup appends the collected batches to job, with the current position.
+func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress) error {
+	current, err := c.tracker.Position()
 	if err != nil {
 		return err
 	}
-	next.Position = now
-	for i, at := range c.have {
-		if at.Known() && gtid.Compare(now, at) != gtid.Behind {
-			c.have[i] = gtid.Position{}
+	next.Position = current
+	for i, at := range c.startPositions {
+		if at.Known() && gtid.Compare(current, at) != gtid.Behind {
+			c.startPositions[i] = gtid.Position{}
 		}
 	}
-	progress, err := c.texts(next)
+	progress, err := c.encodeProgress(next)
 	if err != nil {
 		return err
 	}
-	text := now.String()
+	text := current.String()
 	for i := range c.writers {
 		position := text
-		if c.have[i].Known() {
-			position = c.have[i].String()
+		if c.startPositions[i].Known() {
+			position = c.startPositions[i].String()
 		}
-		l.runs[i] = append(l.runs[i], apply.Run{Batches: batches[i], Position: position, Progress: progress[i]})
+		job.groups[i] = append(job.groups[i], apply.TxnGroup{Batches: batches[i], Position: position, Progress: progress[i]})
 	}
-	l.next, l.open = next, c.within
+	job.next, job.partial = next, c.inTxn
 	return nil
 }
 
-// hand gives a load to all targets. Each writes at its own pace: one load may wait while another is written.
-func (c *copier) hand(ctx context.Context, l *load) error {
-	if l.open && (c.last == nil || !c.last.open) {
-		if err := c.alone(ctx); err != nil {
+// enqueue queues a job for all targets. Targets write independently, and each can have one job waiting while it writes another.
+func (c *copier) enqueue(ctx context.Context, job *writeJob) error {
+	if job.partial && (c.lastJob == nil || !c.lastJob.partial) {
+		if err := c.lockStreams(ctx); err != nil {
 			return err
 		}
 	}
-	for _, to := range c.outlets {
+	for _, queue := range c.queues {
 		select {
-		case to <- l:
+		case queue <- job:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
-	c.now, c.last = l.next, l
+	c.progress, c.lastJob = job.next, job
 	return nil
 }
 
-// write writes one target's share of a load.
-func (l *load) write(ctx context.Context, at int, w *apply.Writer) error {
-	runs := l.runs[at]
-	l.runs[at] = nil
-	switch first := runs[0]; {
-	case len(runs) > 1:
-		return w.WriteAll(ctx, runs)
-	case l.open:
-		return w.Part(ctx, first.Batches, first.Position, first.Progress)
+// write writes one target's part of the job.
+func (job *writeJob) write(ctx context.Context, at int, w *apply.Writer) error {
+	groups := job.groups[at]
+	job.groups[at] = nil
+	switch first := groups[0]; {
+	case len(groups) > 1:
+		return w.WriteAll(ctx, groups)
+	case job.partial:
+		return w.WritePartial(ctx, first.Batches, first.Position, first.Progress)
 	default:
 		return w.Write(ctx, first.Batches, first.Position, first.Progress)
 	}
 }
 
-// written waits until all targets have what was sent.
-func (c *copier) written(ctx context.Context) error {
-	if c.last == nil {
+// waitWritten waits until all targets have written the queued jobs.
+func (c *copier) waitWritten(ctx context.Context) error {
+	if c.lastJob == nil {
 		return nil
 	}
 	select {
-	case <-c.last.written:
+	case <-c.lastJob.written:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// alone waits, before the first part of a transaction, until all targets have what was sent, and no other stream has such a transaction open there.
-func (c *copier) alone(ctx context.Context) error {
-	if err := c.written(ctx); err != nil {
+// lockStreams prepares for a partial transaction. It waits until the queued jobs are written and no other stream has a partial transaction open on the targets.
+func (c *copier) lockStreams(ctx context.Context) error {
+	if err := c.waitWritten(ctx); err != nil {
 		return err
 	}
 	for _, w := range c.writers {
-		if err := w.Alone(ctx); err != nil {
+		if err := w.LockStreams(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// pour writes to one target what is sent to it.
-func (c *copier) pour(ctx context.Context, at int, w *apply.Writer) error {
+// writeLoop writes the queued jobs of one target.
+func (c *copier) writeLoop(ctx context.Context, at int, w *apply.Writer) error {
 	for {
 		select {
-		case l := <-c.outlets[at]:
-			if err := l.write(ctx, at, w); err != nil {
+		case job := <-c.queues[at]:
+			if err := job.write(ctx, at, w); err != nil {
 				return err
 			}
-			// Whoever is last tells. The next load can't be written by all before that, since this target has not begun with it.
-			if l.left.Add(-1) > 0 {
+			// The last target to finish reports progress. Reports stay in order, because this target has not started the next job.
+			if job.remaining.Add(-1) > 0 {
 				continue
 			}
-			if c.Told != nil && !l.open {
-				if err := c.Told(l.next); err != nil {
+			if c.OnProgress != nil && !job.partial {
+				if err := c.OnProgress(job.next); err != nil {
 					return err
 				}
 			}
-			close(l.written)
+			close(job.written)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// keep keeps the sessions with one target, however long it takes to write what was sent.
-func keep(ctx context.Context, w *apply.Writer) error {
-	idle := time.NewTicker(idleTime)
-	defer idle.Stop()
+// keepAlive pings the idle sessions of one target, including during long writes.
+func keepAlive(ctx context.Context, w *apply.Writer) error {
+	ticker := time.NewTicker(keepAliveInterval)
+	defer ticker.Stop()
 	for {
 		select {
-		case <-idle.C:
+		case <-ticker.C:
 			if err := w.Ping(ctx); err != nil {
 				return err
 			}

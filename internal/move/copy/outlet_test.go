@@ -9,8 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// TestAhead: a target that is further than the stream keeps its position, and the XA transactions that are undecided there.
-func TestAhead(t *testing.T) {
+// TestTargetAheadKeepsPosition checks that a target that is ahead of the stream keeps its position and its pending XA transactions.
+func TestTargetAheadKeepsPosition(t *testing.T) {
 	at := func(text string) gtid.Position {
 		p, err := gtid.Parse(gtid.MariaDB, text)
 		if err != nil {
@@ -19,20 +19,20 @@ func TestAhead(t *testing.T) {
 		return p
 	}
 	c := &copier{
-		Config: Config{Targets: make([]Target, 2)}, writers: make([]*apply.Writer, 2), alterations: make([]Alterations, 2),
-		have: []gtid.Position{at("0-1-1"), at("0-1-5")}, undecided: feed.Undecided{"x"}, tally: feed.NewTally(at("0-1-2")),
+		Config: Config{Targets: make([]Target, 2)}, writers: make([]*apply.Writer, 2), ddlStates: make([]DDLState, 2),
+		startPositions: []gtid.Position{at("0-1-1"), at("0-1-5")}, startPendingXA: feed.PendingXA{"x"}, tracker: feed.NewTracker(at("0-1-2")),
 	}
-	l := c.newLoad()
-	if err := c.add(l, c.batches(), Progress{}); err != nil {
+	job := c.newJob()
+	if err := c.addGroup(job, c.newBatches(), Progress{}); err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []struct {
 		position  string
-		undecided feed.Undecided
-	}{{"0-1-2", nil}, {"0-1-5", feed.Undecided{"x"}}} {
-		run := l.runs[i][0]
-		if p, err := parseProgress("s", run.Position, run.Progress); err != nil || run.Position != want.position || !slices.Equal(p.Undecided, want.undecided) {
-			t.Errorf("target %d gets %s, %s (%v)", i, run.Position, run.Progress, err)
+		pendingXA feed.PendingXA
+	}{{"0-1-2", nil}, {"0-1-5", feed.PendingXA{"x"}}} {
+		group := job.groups[i][0]
+		if p, err := parseProgress("s", group.Position, group.Progress); err != nil || group.Position != want.position || !slices.Equal(p.PendingXA, want.pendingXA) {
+			t.Errorf("target %d gets %s, %s (%v)", i, group.Position, group.Progress, err)
 		}
 	}
 }

@@ -11,27 +11,26 @@ import (
 )
 
 const (
-	// partTime is how long a part should take.
-	partTime = 300 * time.Millisecond
-	// firstBulky and mostPart are numbers of rows. The first part of a table is small, the more so if its rows may be large, and each at most growth times as large as the one before.
-	firstBulky, mostPart, growth = 4, 50_000, 16
-	// partBytes is how much a part should have, and mostBytes where it ends if its rows are much larger than those before.
-	partBytes, mostBytes = 8 << 20, 2 * partBytes
-	// stale is how old a part may become before it is read anew. Until it is written all changes since it was read are kept in memory.
-	stale = 2 * time.Second
+	// targetBatchDuration is how long one chunk batch should take.
+	targetBatchDuration = 300 * time.Millisecond
+	// The first chunk batch of a table is small, and has only initialLOBRows rows if they may be large. Batches then grow by a factor of at most maxBatchGrowth, up to maxBatchRows.
+	initialLOBRows, maxBatchRows, maxBatchGrowth = 4, 50_000, 16
+	// targetBatchBytes is the desired size of a chunk batch. Reading stops at maxBatchBytes if the rows are much larger than earlier ones.
+	targetBatchBytes, maxBatchBytes = 8 << 20, 2 * targetBatchBytes
+	// maxBatchAge is the age at which an unwritten chunk batch is read again. All changes since the read must be held in memory until it is written.
+	maxBatchAge = 2 * time.Second
 )
 
-// copyAll copies the rows that are not copied yet, from a table on. While a part is written, the next one is read already: the changes behind its beginning are all in the batch
-// that it is written with.
-func (c *copier) copyAll(ctx context.Context, at int) error {
+// copyAll copies the remaining rows, starting at the given table. It reads the next chunk batch while the current one is written. All changes since the start of a read are written together with its rows.
+func (c *copier) copyAll(ctx context.Context, table int) error {
 	if len(c.Tables) == 0 {
-		c.now.Copied = true
+		c.progress.Copied = true
 	}
-	if c.now.Copied {
+	if c.progress.Copied {
 		return nil
 	}
-	if c.Pace != nil {
-		if err := c.Pace(ctx, func() {}); err != nil {
+	if c.Throttle != nil {
+		if err := c.Throttle(ctx, func() {}); err != nil {
 			return err
 		}
 	}
@@ -39,80 +38,80 @@ func (c *copier) copyAll(ctx context.Context, at int) error {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	c.partRows = first(c.Tables[at])
+	c.batchRows = initialBatchRows(c.Tables[table])
 	r := &reader{Config: &c.Config, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
-	next := r.begin(ctx, at, c.now.After, c.partRows)
+	next := r.startBatch(ctx, table, c.progress.LastKey, c.batchRows)
 	defer func() {
 		cancel()
 		<-next.done
-		r.close(0)
+		r.closeFrom(0)
 	}()
-	for began := time.Now(); !c.now.Copied; {
+	for start := time.Now(); !c.progress.Copied; {
 		<-next.done
 		p := next
 		if p.err != nil { // the table may have been altered
 			return cmp.Or(c.catchUp(ctx), p.err)
 		}
-		batches := c.batches()
-		fits, err := c.meanwhile(ctx, batches)
+		batches := c.newBatches()
+		fits, err := c.collectConcurrentChanges(ctx, batches)
 		if err != nil {
-			return c.sendBefore(ctx, batches, err)
+			return c.flushBeforeDDL(ctx, batches, err)
 		}
 		if !fits {
-			if err := c.send(ctx, batches, c.now); err != nil {
+			if err := c.send(ctx, batches, c.progress); err != nil {
 				return err
 			}
 			if err := c.catchUp(ctx); err != nil {
 				return err
 			}
-			c.partRows = max(1, c.partRows/growth)
-			next, began = r.begin(ctx, at, c.now.After, c.partRows), time.Now()
+			c.batchRows = max(1, c.batchRows/maxBatchGrowth)
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
 			continue
 		}
 		var progress Progress
-		progress, at = c.behind(p, time.Since(began))
-		if began = time.Now(); !progress.Copied {
-			next = r.begin(ctx, at, progress.After, c.partRows)
+		progress, table = c.progressAfter(p, time.Since(start))
+		if start = time.Now(); !progress.Copied {
+			next = r.startBatch(ctx, table, progress.LastKey, c.batchRows)
 		}
-		p.fill(batches)
+		p.addTo(batches)
 		if err := c.send(ctx, batches, progress); err != nil {
 			return err
 		}
-		if c.Pace == nil || c.within || c.now.Copied { // who rests leaves no transaction open
+		if c.Throttle == nil || c.inTxn || c.progress.Copied { // never pause inside a transaction
 			continue
 		}
-		rest := time.Now()
-		if err := c.Pace(ctx, func() { c.quiet(ctx, next) }); err != nil {
+		pausedAt := time.Now()
+		if err := c.Throttle(ctx, func() { c.waitIdle(ctx, next) }); err != nil {
 			return err
 		}
-		began = began.Add(time.Since(rest))
-		if time.Since(rest) > stale && !c.now.Copied {
+		start = start.Add(time.Since(pausedAt))
+		if time.Since(pausedAt) > maxBatchAge && !c.progress.Copied {
 			<-next.done
 			if err := c.catchUp(ctx); err != nil {
 				return err
 			}
-			next, began = r.begin(ctx, at, c.now.After, c.partRows), time.Now()
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
 		}
 	}
 	return nil
 }
 
-// catchUp follows all changes that there are now, a few at a time.
+// catchUp replicates up to the current end of the binlog, in small steps.
 func (c *copier) catchUp(ctx context.Context) error {
-	end, err := c.feed.End(ctx)
+	end, err := c.tailer.End(ctx)
 	for err == nil {
 		var more bool
-		if more, err = c.feed.More(ctx, end); err != nil || !more {
+		if more, err = c.tailer.More(ctx, end); err != nil || !more {
 			return err
 		}
-		err = c.follow(ctx)
+		err = c.replicate(ctx)
 	}
 	return err
 }
 
-// quiet waits until nothing is read or written any more.
-func (c *copier) quiet(ctx context.Context, reading *part) {
-	for _, done := range []chan struct{}{reading.done, c.last.written} {
+// waitIdle waits until no read or write is in flight.
+func (c *copier) waitIdle(ctx context.Context, reading *chunkBatch) {
+	for _, done := range []chan struct{}{reading.done, c.lastJob.written} {
 		select {
 		case <-done:
 		case <-ctx.Done():
@@ -120,16 +119,16 @@ func (c *copier) quiet(ctx context.Context, reading *part) {
 	}
 }
 
-// meanwhile takes all changes that came until now, unless they are too many: then some of them.
-func (c *copier) meanwhile(ctx context.Context, batches [][]*move.Batch) (all bool, err error) {
-	end, err := c.feed.End(ctx)
-	for size := 0; err == nil && size <= most; {
+// collectConcurrentChanges collects the changes up to the current end of the binlog. It stops early and returns false if they exceed maxBufferedChangeBytes.
+func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move.Batch) (all bool, err error) {
+	end, err := c.tailer.End(ctx)
+	for size := 0; err == nil && size <= maxBufferedChangeBytes; {
 		var more bool
-		if more, err = c.feed.More(ctx, end); err != nil || !more {
+		if more, err = c.tailer.More(ctx, end); err != nil || !more {
 			return true, err
 		}
 		var txns []feed.Txn[[]Change]
-		if txns, err = c.feed.Next(ctx); err == nil {
+		if txns, err = c.tailer.Next(ctx); err == nil {
 			err = c.collect(txns, batches, false)
 		}
 		for _, t := range txns {
@@ -141,42 +140,42 @@ func (c *copier) meanwhile(ctx context.Context, batches [][]*move.Batch) (all bo
 	return false, err
 }
 
-// behind is the progress behind a part, and the table of the next one, whose size it chooses.
-func (c *copier) behind(p *part, took time.Duration) (next Progress, at int) {
-	next = c.now
-	next.Part++
+// progressAfter returns the progress after a chunk batch and the table to read next. It also sets the size of the next batch.
+func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progress, table int) {
+	next = c.progress
+	next.Batches++
 	rows, bytes := 0, 0
 	for _, ch := range p.chunks {
-		at, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
-		next.Table, next.After, next.Descending = c.Tables[at].Name, ch.end(), c.Tables[at].Descending()
+		table, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
+		next.Table, next.LastKey, next.Descending = c.Tables[table].Name, ch.end(), c.Tables[table].Descending()
 		next.Rows, next.TableRows = next.Rows+uint64(len(ch.rows)), next.TableRows+uint64(len(ch.rows))
 		next.Bytes += uint64(ch.bytes)
 		switch {
-		case next.After != nil:
-			c.partRows = fit(c.Tables[at], rows, bytes, took)
-		case at+1 < len(c.Tables):
-			at, rows, bytes = at+1, 0, 0
-			next.Table, next.TableRows, c.partRows = c.Tables[at].Name, 0, first(c.Tables[at])
+		case next.LastKey != nil:
+			c.batchRows = nextBatchRows(c.Tables[table], rows, bytes, elapsed)
+		case table+1 < len(c.Tables):
+			table, rows, bytes = table+1, 0, 0
+			next.Table, next.TableRows, c.batchRows = c.Tables[table].Name, 0, initialBatchRows(c.Tables[table])
 		default:
 			next.Table, next.TableRows, next.Copied = "", 0, true
 		}
 	}
-	return next, at
+	return next, table
 }
 
-// first is how many rows the first part of a table has.
-func first(t Table) int {
-	if t.Bulky() {
-		return firstBulky
+// initialBatchRows returns the row count of a table's first chunk batch.
+func initialBatchRows(t Table) int {
+	if t.HasLargeValues() {
+		return initialLOBRows
 	}
-	return leastChunk
+	return minChunkRows
 }
 
-// fit is how many rows the next part should have, after one of n rows with so many bytes has taken so long. Where the time goes into finding the rows, fewer of them do not save any.
-func fit(t Table, n, bytes int, took time.Duration) int {
-	rows := float64(n) * min(growth, partBytes/float64(max(bytes, 1)))
+// nextBatchRows returns the row count of the next chunk batch, given the rows, bytes and duration of the previous one. It ignores the duration if the table is not seekable, because smaller batches would be no faster.
+func nextBatchRows(t Table, n, bytes int, elapsed time.Duration) int {
+	rows := float64(n) * min(maxBatchGrowth, targetBatchBytes/float64(max(bytes, 1)))
 	if t.Seekable() {
-		rows = min(rows, max(leastChunk, float64(n)*float64(partTime)/float64(max(took, time.Microsecond))))
+		rows = min(rows, max(minChunkRows, float64(n)*float64(targetBatchDuration)/float64(max(elapsed, time.Microsecond))))
 	}
-	return max(1, min(mostPart, int(rows)))
+	return max(1, min(maxBatchRows, int(rows)))
 }

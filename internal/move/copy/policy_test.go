@@ -8,13 +8,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/feed"
 )
 
-// TestByPolicy: what is applied names the targets' table; what would leave a table that can't be followed, or concerns two, never is.
-func TestByPolicy(t *testing.T) {
+// TestApplyDDLPolicy checks that applied statements are rewritten to name the target table. Statements that would prevent streaming or that involve two tables must never be applied.
+func TestApplyDDLPolicy(t *testing.T) {
 	table, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &copier{Config: Config{OnDDL: ApplyDDL, Targets: []Target{{Others: []string{"other"}}}, Tables: []Table{{Table: table, Fixed: []string{"id"}}}}, into: []*move.Table{table.As("depot", "")}}
+	c := &copier{Config: Config{OnDDL: ApplyDDL, Targets: []Target{{OtherStreams: []string{"other"}}}, Tables: []Table{{Table: table, ShardingColumns: []string{"id"}}}}, targetTables: []*move.Table{table.WithName("depot", "")}}
 	for text, want := range map[string]string{
 		"ALTER TABLE item ADD x INT":                                  "ALTER TABLE `depot`.`item` ADD x INT",
 		"alter table `shop` . item add key (id, x), engine = InnoDB":  "alter table `depot`.`item` add key (id, x), engine = InnoDB",
@@ -44,9 +44,9 @@ func TestByPolicy(t *testing.T) {
 		"CREATE TRIGGER t BEFORE INSERT ON item FOR EACH ROW SET @a=1":      "",
 	} {
 		q := feed.Statement{Database: "shop", Text: text}
-		err := c.byPolicy(&feed.Txn[[]Change]{}, q, c.statement(q))
+		err := c.applyDDLPolicy(&feed.Txn[[]Change]{}, q, c.checkStatement(q))
 		got := ""
-		if a, ok := errors.AsType[*alteration](err); ok {
+		if a, ok := errors.AsType[*ddlEvent](err); ok {
 			got = a.text
 		}
 		if got != want || !errors.Is(err, ErrAltered) {
@@ -55,30 +55,30 @@ func TestByPolicy(t *testing.T) {
 	}
 }
 
-// TestStands: a stream goes on only beside or behind one with the very same statement, and waits only for one that can still come.
-func TestStands(t *testing.T) {
-	at := func(table, statement string) *Altering { return &Altering{Table: table, Statement: statement} }
-	own := Alterations{Altered: map[string]Altered{"item": {1, "first"}}, Altering: at("item", "second")}
-	same := own.Altered
+// TestPeerState checks that a stream proceeds only if its peer is at or past the same statement, and waits only if the peer can still reach it.
+func TestPeerState(t *testing.T) {
+	at := func(table, statement string) *PendingDDL { return &PendingDDL{Table: table, Statement: statement} }
+	own := DDLState{Applied: map[string]AppliedDDL{"item": {1, "first"}}, Pending: at("item", "second")}
+	same := own.Applied
 	for name, tt := range map[string]struct {
-		other Alterations
-		want  standing
+		other DDLState
+		want  barrierState
 	}{
-		"it follows rows":                   {Alterations{Altered: same}, coming},
-		"it is still at the one before":     {Alterations{Altering: at("item", "first")}, coming},
-		"it alters a table of its own":      {Alterations{same, at("country", "x")}, coming},
-		"it stands before the same":         {Alterations{same, at("item", "second")}, beside},
-		"it has run it":                     {Alterations{Altered: map[string]Altered{"item": {2, "second"}}}, past},
-		"it has run another one":            {Alterations{Altered: map[string]Altered{"item": {2, "other"}}}, astray},
-		"it stands before another one":      {Alterations{same, at("item", "other")}, astray},
-		"it waits at another table":         {Alterations{same, at("word", "x")}, astray},
-		"it has ignored the one before too": {Alterations{Altering: at("item", "second")}, astray},
+		"replicating rows":               {DDLState{Applied: same}, beforeBarrier},
+		"at the previous statement":      {DDLState{Pending: at("item", "first")}, beforeBarrier},
+		"altering an unshared table":     {DDLState{same, at("country", "x")}, beforeBarrier},
+		"at the same statement":          {DDLState{same, at("item", "second")}, atBarrier},
+		"applied the statement":          {DDLState{Applied: map[string]AppliedDDL{"item": {2, "second"}}}, pastBarrier},
+		"applied a different statement":  {DDLState{Applied: map[string]AppliedDDL{"item": {2, "other"}}}, divergedDDL},
+		"at a different statement":       {DDLState{same, at("item", "other")}, divergedDDL},
+		"waiting at another table":       {DDLState{same, at("word", "x")}, divergedDDL},
+		"skipped the previous statement": {DDLState{Pending: at("item", "second")}, divergedDDL},
 	} {
-		if got := own.stands(tt.other, func(table string) bool { return table != "country" }); got != tt.want {
+		if got := own.peerState(tt.other, func(table string) bool { return table != "country" }); got != tt.want {
 			t.Errorf("%s: %d, want %d", name, got, tt.want)
 		}
 	}
-	if p, err := parseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil || p.Altering != nil {
-		t.Errorf("a stream that has gone on still stands before %v (%v)", p.Altering, err)
+	if p, err := parseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil || p.Pending != nil {
+		t.Errorf("a stream that has advanced still has pending DDL %v (%v)", p.Pending, err)
 	}
 }

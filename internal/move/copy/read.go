@@ -13,97 +13,97 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// leastChunk is from how many rows on they are worth a session of their own. So many ordinary rows, of 64 KB at most, are no more than mostBytes.
-const leastChunk = 256
+// minChunkRows is the minimum number of rows that justifies a separate session. This many rows of up to 64 KB fit in maxBatchBytes.
+const minChunkRows = 256
 
-// part is what is read at one time, and written in one transaction: chunks that follow each other without a gap, of one table or of several. So one place says how far a copy is.
-type part struct {
+// chunkBatch is a set of chunks that are read concurrently and written in one transaction. The chunks are contiguous and may span tables, so a single key describes the progress of the copy.
+type chunkBatch struct {
 	chunks []*chunk
-	// bytes are those of all chunks, while they are read.
+	// bytes is the running total for all chunks.
 	bytes atomic.Int64
 	err   error
-	// done is closed when all of that is known.
+	// done is closed when the read has finished and the other fields are final.
 	done chan struct{}
 }
 
-// chunk is what one session reads: the first rows of a range, at most so many.
+// chunk is the unit that one session reads: the first limit rows of a range.
 type chunk struct {
 	table int
 	move.Range
-	most  int
-	rows  []routed
+	limit int
+	rows  []routedRow
 	bytes int
-	// short says that its range may have more rows.
-	short bool
+	// truncated is true if the range may contain more rows.
+	truncated bool
 }
 
-// routed is a row that was read, and where it belongs.
-type routed struct {
+// routedRow is a copied row and the index of its target.
+type routedRow struct {
 	row move.Row
 	to  int
 }
 
-// end is up to where the table was read; nil if to its end.
-func (ch *chunk) end() move.Place {
-	if ch.short {
-		return ch.rows[len(ch.rows)-1].row.Place()
+// end returns the key up to which the table was read, or nil if it was read to the end.
+func (ch *chunk) end() move.Key {
+	if ch.truncated {
+		return ch.rows[len(ch.rows)-1].row.Key()
 	}
 	return ch.Upto
 }
 
-// fill puts the rows into the batches of their targets.
-func (p *part) fill(batches [][]*move.Batch) {
+// addTo adds the rows to the batches of their targets.
+func (p *chunkBatch) addTo(batches [][]*move.Batch) {
 	for _, ch := range p.chunks {
 		for _, r := range ch.rows {
 			for i := range batches {
-				if r.to == everywhere || r.to == i {
-					batches[i][ch.table].Fill(r.row)
+				if r.to == allTargets || r.to == i {
+					batches[i][ch.table].AddCopied(r.row)
 				}
 			}
 		}
 	}
 }
 
-// reader reads parts, one at a time.
+// reader reads one chunk batch at a time.
 type reader struct {
 	*Config
 	router *Router
-	// conns has a place for the session of each chunk of a part, which is opened when it is needed.
+	// conns has a slot for the session of each chunk in a batch. Sessions are opened on demand.
 	conns []*client.Conn
 }
 
-// close ends the sessions from one on.
-func (r *reader) close(from int) {
+// closeFrom closes the sessions in conns[from:].
+func (r *reader) closeFrom(from int) {
 	for i := from; i < len(r.conns); i++ {
 		if r.conns[i] != nil {
-			_ = r.conns[i].Close() // it has only read
+			_ = r.conns[i].Close() // read-only session
 			r.conns[i] = nil
 		}
 	}
 }
 
-// begin reads the next part, from behind a place of a table on, with about n rows of that table.
-func (r *reader) begin(ctx context.Context, table int, after move.Place, n int) *part {
-	p := &part{done: make(chan struct{})}
+// startBatch starts reading a chunk batch with about n rows of the given table, following the key after.
+func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n int) *chunkBatch {
+	p := &chunkBatch{done: make(chan struct{})}
 	go func() {
 		defer close(p.done)
-		var work errgroup.Group
-		p.err = r.cut(ctx, p, &work, table, after, n)
-		p.err = errors.Join(p.err, work.Wait())
-		if i := slices.IndexFunc(p.chunks, func(ch *chunk) bool { return ch.short }); i >= 0 {
-			p.chunks = p.chunks[:i+1] // what is behind a gap is read again
+		var g errgroup.Group
+		p.err = r.planChunks(ctx, p, &g, table, after, n)
+		p.err = errors.Join(p.err, g.Wait())
+		if i := slices.IndexFunc(p.chunks, func(ch *chunk) bool { return ch.truncated }); i >= 0 {
+			p.chunks = p.chunks[:i+1] // chunks after a gap are read again
 		}
 	}()
 	return p
 }
 
-// alone says that a chunk of a table has none beside it: since a few rows may fill the memory, or since it costs as much to find its end as to read it.
-func (t Table) alone() bool { return t.Bulky() || !t.Seekable() }
+// needsSerialRead reports whether the table must be read one chunk at a time. That is the case if a few rows could exhaust memory, or if finding the end of a chunk costs as much as reading it.
+func (t Table) needsSerialRead() bool { return t.HasLargeValues() || !t.Seekable() }
 
-// cut finds the chunks of a part, and lets each be read as soon as it is known. Where a table ends the part goes on with the next one.
-func (r *reader) cut(ctx context.Context, p *part, work *errgroup.Group, table int, after move.Place, n int) (err error) {
-	left := max(1, min(len(r.conns), n/leastChunk)) // chunks of this table
-	if r.Tables[table].alone() {
+// planChunks finds the chunk boundaries of a batch and starts each read as soon as its range is known. At the end of a table it continues with the next one.
+func (r *reader) planChunks(ctx context.Context, p *chunkBatch, g *errgroup.Group, table int, after move.Key, n int) (err error) {
+	left := max(1, min(len(r.conns), n/minChunkRows)) // chunks of this table
+	if r.Tables[table].needsSerialRead() {
 		left = 1
 	}
 	for i, size := 0, n/left; ; i++ {
@@ -113,42 +113,42 @@ func (r *reader) cut(ctx context.Context, p *part, work *errgroup.Group, table i
 			}
 		}
 		t := r.Tables[table]
-		last := i+1 == len(r.conns) || t.alone()
-		ch := &chunk{table: table, Range: move.Range{After: after}, most: size}
+		last := i+1 == len(r.conns) || t.needsSerialRead()
+		ch := &chunk{table: table, Range: move.Range{After: after}, limit: size}
 		if !last {
-			_, end, err := r.conns[i].QueryAll(ctx, t.Next(after, size))
+			_, end, err := r.conns[i].QueryAll(ctx, t.ChunkEndSQL(after, size))
 			if err != nil {
 				return fmt.Errorf("copy %s: %w", t, err)
 			}
-			if ch.most *= 2; len(end) > 0 { // room for rows that come meanwhile
-				ch.Upto = t.PlaceOf(client.Raw(end[0]))
+			if ch.limit *= 2; len(end) > 0 { // allow for concurrent inserts
+				ch.Upto = t.KeyOf(client.Raw(end[0]))
 			}
 		}
 		p.chunks = append(p.chunks, ch)
-		work.Go(func() error {
-			if err := r.read(ctx, i, p, ch); err != nil {
+		g.Go(func() error {
+			if err := r.readChunk(ctx, i, p, ch); err != nil {
 				return fmt.Errorf("copy %s: %w", t, err)
 			}
 			return nil
 		})
-		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].alone() {
-			table, left, size = table+1, 1, leastChunk
+		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].needsSerialRead() {
+			table, left, size = table+1, 1, minChunkRows
 		} else if after == nil {
 			left = 0
 		}
 		if last || left == 0 {
-			r.close(i + 1) // they might be idle for longer than a server allows
+			r.closeFrom(i + 1) // unused sessions could exceed wait_timeout
 			return nil
 		}
 	}
 }
 
-// read reads a chunk by one of the sessions. It breaks off when the part has become too large.
-func (r *reader) read(ctx context.Context, session int, p *part, ch *chunk) (err error) {
+// readChunk reads a chunk in the given session. It stops early if the batch exceeds maxBatchBytes.
+func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunk) (err error) {
 	t := r.Tables[ch.table]
-	query := t.Read(ch.Range, ch.most)
-	if t.Place != nil {
-		query = t.Place.Read(ch.Range, ch.most)
+	query := t.SelectRangeSQL(ch.Range, ch.limit)
+	if t.Placement != nil {
+		query = t.Placement.SelectRangeSQL(ch.Range, ch.limit)
 	}
 	conn := r.conns[session]
 	rows, err := conn.Query(ctx, query)
@@ -161,27 +161,27 @@ func (r *reader) read(ctx context.Context, session int, p *part, ch *chunk) (err
 			err = errors.Join(err, rows.Close())
 			return
 		}
-		_ = conn.Kill() // the server would send all the rest first
+		_ = conn.Kill() // avoid draining the rest of the result
 		_ = rows.Close()
 		r.conns[session] = nil
 	}()
-	ch.rows = make([]routed, 0, min(ch.most, mostPart))
-	scratch, text := make([]byte, 64), t.NewReader()
+	ch.rows = make([]routedRow, 0, min(ch.limit, maxBatchRows))
+	scratch, encoder := make([]byte, 64), t.NewRowEncoder()
 	for !full && rows.Next() {
 		values := rows.Values()
-		row := routed{row: text.Row(values[:len(t.Written())]), to: everywhere}
-		if t.Place != nil {
-			id, ok, err := t.Place.IDOfText(values, scratch)
+		row := routedRow{row: encoder.Encode(values[:len(t.WritableColumns())]), to: allTargets}
+		if t.Placement != nil {
+			id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
 			if err == nil {
-				row.to, err = r.router.target(t, id, ok)
+				row.to, err = r.router.targetFor(t, id, ok)
 			}
 			if err != nil {
 				return err
 			}
 		}
 		ch.rows, ch.bytes = append(ch.rows, row), ch.bytes+len(rows.Raw())
-		full = p.bytes.Add(int64(len(rows.Raw()))) > mostBytes && len(ch.rows) < ch.most
+		full = p.bytes.Add(int64(len(rows.Raw()))) > maxBatchBytes && len(ch.rows) < ch.limit
 	}
-	ch.short = full || len(ch.rows) == ch.most
+	ch.truncated = full || len(ch.rows) == ch.limit
 	return nil
 }

@@ -9,96 +9,96 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Table is a table that is copied.
+// Table describes a table to copy.
 type Table struct {
 	*move.Table
-	// Place says where its rows belong; nil if all of them go to every target.
-	Place *move.Placement
-	// Into is its name on the targets, if that is another.
-	Into string
-	// Fixed are the columns by which rows are placed, on either side: a statement that changes one is not followed.
-	Fixed []string
-	// Whole says that all of its rows come from this source, whatever others there are.
-	Whole bool
+	// Placement maps rows to keyspace IDs. If it is nil, every row goes to every target.
+	Placement *move.Placement
+	// TargetName is the name of the table on the targets, if it differs.
+	TargetName string
+	// ShardingColumns lists the sharding columns of source and target. DDL that changes one of them is never applied.
+	ShardingColumns []string
+	// SingleSource is true if all rows of the table come from this source, even if the movement has others.
+	SingleSource bool
 }
 
-// Change is a changed row as it is written. From and To are the targets that had it before and have it now, as places in the list of targets.
+// Change is an encoded row change. From and To are the indexes of the targets that own the row before and after the change.
 type Change struct {
 	Table         int
 	Before, After move.Row
 	From, To      int
 }
 
-// changeBytes is what a change takes in memory besides the values of its rows: about 320 where it is kept, and 280 in a batch.
-const changeBytes = 600
+// changeOverheadBytes is the memory that a change uses in addition to its values: about 320 bytes while it is buffered and 280 in a batch.
+const changeOverheadBytes = 600
 
-// size is about how much memory the change takes until it is written, in bytes.
-func (c *Change) size() int { return changeBytes + c.Before.Size() + c.After.Size() }
+// size estimates the memory that the change uses until it is written, in bytes.
+func (c *Change) size() int { return changeOverheadBytes + c.Before.Size() + c.After.Size() }
 
-// everywhere and nowhere stand for a target.
-const everywhere, nowhere = -1, -2
+// allTargets and noTarget are special target indexes.
+const allTargets, noTarget = -1, -2
 
-// ErrNowhere says that a row belongs to none of the targets.
-var ErrNowhere = errors.New("the row belongs to no target")
+// ErrUnroutable indicates that a row is outside the key ranges of all targets.
+var ErrUnroutable = errors.New("the row belongs to no target")
 
-// Router says which rows go where. Keep is for one goroutine at a time.
+// Router assigns rows to targets. Decode is not safe for concurrent use.
 type Router struct {
 	tables []Table
-	// readers are those of the tables.
-	readers []*move.Reader
-	// ranges are those of the targets. Rows outside of all are an error, unless the source has more shards than this one.
-	ranges []vindex.KeyRange
-	known  map[*event.Table]int
-	buffer [64]byte
-	// changes is room for those of one event, so that what is kept grows once.
+	// encoders holds one encoder per table.
+	encoders []*move.RowEncoder
+	// ranges holds the key range of each target. A row outside all of them causes ErrUnroutable.
+	ranges       []vindex.KeyRange
+	tableIndexes map[*event.Table]int
+	buffer       [64]byte
+	// changes is scratch space for one event, so that the result slice grows only once.
 	changes []Change
 }
 
-// NewRouter makes a router for targets of these key ranges.
+// NewRouter creates a Router for targets with the given key ranges.
 func NewRouter(tables []Table, ranges []vindex.KeyRange) *Router {
-	r := &Router{tables: tables, ranges: ranges, known: map[*event.Table]int{}}
+	r := &Router{tables: tables, ranges: ranges, tableIndexes: map[*event.Table]int{}}
 	for _, t := range tables {
-		r.readers = append(r.readers, t.NewReader())
+		r.encoders = append(r.encoders, t.NewRowEncoder())
 	}
 	return r
 }
 
-// Keep is for feed.Config: it keeps the changes of the router's tables.
-func (r *Router) Keep(kept []Change, rows *event.Rows) (all []Change, size int, err error) {
-	at, err := r.find(rows.Table)
+// Decode implements tailer.Config.Decode. It appends the changes to the router's tables to decoded.
+func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size int, err error) {
+	at, err := r.findTable(rows.Table)
 	if err != nil || at < 0 {
-		return kept, 0, err
+		return decoded, 0, err
 	}
 	t, changes := r.tables[at], r.changes[:0]
 	defer func() { clear(changes); r.changes = changes }()
 	for rows.Next() {
 		c, before, after := Change{Table: at}, rows.Before(), rows.After()
-		if c.Before, c.After, err = r.readers[at].Changed(before, after); err != nil {
+		if c.Before, c.After, err = r.encoders[at].EncodeChange(before, after); err != nil {
 			return nil, 0, err
 		}
-		if c.To, err = r.place(t, after); err != nil {
+		if c.To, err = r.routeRow(t, after); err != nil {
 			return nil, 0, err
 		}
-		if c.From = c.To; before == nil || after == nil || t.Place != nil && !t.Place.Alike(before, after) {
-			if c.From, err = r.place(t, before); err != nil {
+		if c.From = c.To; before == nil || after == nil || t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
+			if c.From, err = r.routeRow(t, before); err != nil {
 				return nil, 0, err
 			}
 		}
-		if c.From != c.To || t.Into != "" { // under another name it may have triggers, which count on whole rows
-			c.After = c.After.Whole()
+		if c.From != c.To || t.TargetName != "" { // a staging table may have triggers that rely on full rows
+			c.After = c.After.WithoutEdit()
 		}
 		changes, size = append(changes, c), size+c.size()
 	}
-	return append(kept, changes...), size, rows.Err()
+	return append(decoded, changes...), size, rows.Err()
 }
 
-// find returns the number of a table, or -1. It tells the stream about the columns what only their definitions say, so that keys have the same literals as in what is read.
-func (r *Router) find(t *event.Table) (int, error) {
-	at, ok := r.known[t]
+// findTable returns the index of a table, or -1. It adds column metadata from the table definition to t, so that keys from the binlog have the same literals as keys from queries.
+func (r *Router) findTable(t *event.Table) (int, error) {
+	at, ok := r.tableIndexes[t]
 	if !ok {
 		at = -1
-		for i, own := range r.tables {
-			if own.Database == t.Database && own.Name == t.Name {
+		for i, table := range r.tables {
+			if table.Database == t.Database && table.Name == t.Name {
 				at = i
 			}
 		}
@@ -107,35 +107,35 @@ func (r *Router) find(t *event.Table) (int, error) {
 				return 0, fmt.Errorf("%w: %w", ErrAltered, err)
 			}
 		}
-		if len(r.known) > 10_000 { // descriptions change with each DDL
-			clear(r.known)
+		if len(r.tableIndexes) > 10_000 { // each DDL statement creates new table maps
+			clear(r.tableIndexes)
 		}
-		r.known[t] = at
+		r.tableIndexes[t] = at
 	}
 	return at, nil
 }
 
-// place is the target of a row, which may be nil.
-func (r *Router) place(t Table, row *event.Row) (int, error) {
+// routeRow returns the target index for a row, which may be nil.
+func (r *Router) routeRow(t Table, row *event.Row) (int, error) {
 	if row == nil {
-		return nowhere, nil
+		return noTarget, nil
 	}
-	if t.Place == nil {
-		return everywhere, nil
+	if t.Placement == nil {
+		return allTargets, nil
 	}
-	id, ok, err := t.Place.IDOf(row, r.buffer[:])
+	id, ok, err := t.Placement.KeyspaceIDFromEvent(row, r.buffer[:])
 	if err != nil {
-		return nowhere, err
+		return noTarget, err
 	}
-	return r.target(t, id, ok)
+	return r.targetFor(t, id, ok)
 }
 
-// target is the place of the target whose range has an id.
-func (r *Router) target(t Table, id []byte, ok bool) (int, error) {
-	for i, own := range r.ranges {
-		if ok && own.Contains(id) {
+// targetFor returns the index of the target whose key range contains id.
+func (r *Router) targetFor(t Table, id []byte, ok bool) (int, error) {
+	for i, keyRange := range r.ranges {
+		if ok && keyRange.Contains(id) {
 			return i, nil
 		}
 	}
-	return nowhere, fmt.Errorf("table %s, keyspace id %x: %w", t, id, ErrNowhere)
+	return noTarget, fmt.Errorf("table %s, keyspace id %x: %w", t, id, ErrUnroutable)
 }

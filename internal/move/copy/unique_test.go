@@ -12,8 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestUniqueBacklog: rows take each other's values of unique keys all the time, also values that are equal for a collation alone, and a backlog of that is written by several sessions.
-// Wherever the copy is broken off the target has a state that the source had.
+// TestUniqueBacklog applies a backlog in parallel in which rows constantly reuse each other's unique values, including values that are equal only under the collation. Whenever the copier is interrupted, the target must match a past state of the source.
 func TestUniqueBacklog(t *testing.T) {
 	definitions := []string{
 		"id INT PRIMARY KEY, u INT UNIQUE, w VARCHAR(20) UNIQUE, n INT",
@@ -21,31 +20,31 @@ func TestUniqueBacklog(t *testing.T) {
 		"id INT PRIMARY KEY, u INT, w VARCHAR(20), n INT, UNIQUE (u, w(2))",
 		"id INT PRIMARY KEY, u INT, w VARCHAR(20), n INT, half INT AS (u DIV 2) STORED, UNIQUE (half)",
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			const values, transactions = 3000, 150
 			seed := uint64(time.Now().UnixNano())
 			t.Logf("seed %d", seed)
-			rnd, b := rand.New(rand.NewPCG(seed, 0)), newBed(t, family)
+			rnd, b := rand.New(rand.NewPCG(seed, 0)), newFixture(t, flavor)
 			definitions := definitions
-			if family == servers.MariaDB {
+			if flavor == servers.MariaDB {
 				definitions = append(slices.Clone(definitions), "id INT PRIMARY KEY, u INT UNIQUE, w VARCHAR(2000) UNIQUE, n INT")
 			}
 			letters := []string{"e", "E"}
 			word := func() string { return fmt.Sprintf("'%s%d'", letters[rnd.IntN(len(letters))], rnd.IntN(values)) }
-			b.run(b.from, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ") // else MariaDB refuses UPDATE IGNORE beside a key of hashes
-			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE step (id INT PRIMARY KEY, n INT)", "INSERT INTO step VALUES (1, 0)")
+			b.run(b.from, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ") // MariaDB otherwise rejects UPDATE IGNORE with a hashed key
+			b.runOnBoth("CREATE DATABASE wide", "USE wide", "CREATE TABLE step (id INT PRIMARY KEY, n INT)", "INSERT INTO step VALUES (1, 0)")
 			for i, d := range definitions {
-				b.both("USE wide", fmt.Sprintf("CREATE TABLE t%d (%s) COLLATE utf8mb4_unicode_ci", i, d))
+				b.runOnBoth("USE wide", fmt.Sprintf("CREATE TABLE t%d (%s) COLLATE utf8mb4_unicode_ci", i, d))
 			}
-			_, tables := b.whole(1, func(p copy.Progress) bool { return p.Done })
+			_, tables := b.copyWide(1, func(p copy.Progress) bool { return p.Done })
 			var sums []string
 			for _, table := range tables {
 				sums = append(sums, "(SELECT CONCAT(COUNT(*), ' ', SUM(CRC32(CONCAT_WS(',', "+columnsOf(table.Name)+")))) FROM wide."+table.Name+")")
 			}
-			state, had := "SELECT "+strings.Join(sums, ", "), map[string]bool{}
+			state, sourceStates := "SELECT "+strings.Join(sums, ", "), map[string]bool{}
 			for n := range transactions {
-				if n == transactions/2 { // from here on runs meet in the server, and give way
+				if n == transactions/2 { // from here on, groups contend in the server and roll back
 					letters = append(letters, "é", "Ê")
 				}
 				statements := []string{"BEGIN", "UPDATE step SET n = n + 1"}
@@ -61,32 +60,32 @@ func TestUniqueBacklog(t *testing.T) {
 						fmt.Sprintf("DELETE FROM t%d WHERE w = %s", i, word()))
 				}
 				b.run(b.from, append(statements, "COMMIT")...)
-				had[b.one(b.from, state)] = true
+				sourceStates[b.queryString(b.from, state)] = true
 			}
-			to, end := b.dial(b.split[0]), b.position()
-			for epoch, over := uint64(2), false; !over; epoch++ {
-				p, _ := b.whole(epoch, func(p copy.Progress) bool { return p.Changes > 0 })
-				if now := b.one(to, state); !had[now] {
+			to, end := b.dial(b.targets[0]), b.position()
+			for epoch, done := uint64(2), false; !done; epoch++ {
+				p, _ := b.copyWide(epoch, func(p copy.Progress) bool { return p.Changes > 0 })
+				if now := b.queryString(to, state); !sourceStates[now] {
 					t.Fatalf("the target has %s, which the source never had", now)
 				}
-				over = b.one(to, "SELECT n FROM wide.step") == fmt.Sprintf("[[%d]]", transactions) || p.Position.Contains(end).IsTrue()
+				done = b.queryString(to, "SELECT n FROM wide.step") == fmt.Sprintf("[[%d]]", transactions) || p.Position.Contains(end).IsTrue()
 			}
-			b.equal(tables)
+			b.checkEqual(tables)
 		})
 	}
 }
 
-// TestOtherHashes: a stream goes on where the source has a key of hashes of which the table's description does not know.
-func TestOtherHashes(t *testing.T) {
-	b := newBed(t, servers.MariaDB)
-	b.both("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY, u INT)")
-	b.whole(1, func(p copy.Progress) bool { return p.Done })
+// TestUnknownHashedKey checks that replication continues if the source has a hashed unique key that the table description lacks.
+func TestUnknownHashedKey(t *testing.T) {
+	b := newFixture(t, servers.MariaDB)
+	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY, u INT)")
+	b.copyWide(1, func(p copy.Progress) bool { return p.Done })
 	unlogged := b.dial(b.source)
 	b.run(unlogged, "SET sql_log_bin = 0", "ALTER TABLE wide.a ADD UNIQUE u (u) USING HASH")
 	b.run(b.from, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ", "INSERT INTO wide.a VALUES (1, 1), (2, 2)", "UPDATE wide.a SET u = 3 WHERE id = 1", "DELETE FROM wide.a WHERE id = 2")
 	b.run(unlogged, "ALTER TABLE wide.a DROP KEY u")
-	_, tables := b.whole(2, func(p copy.Progress) bool { return p.Changes == 4 })
-	b.equal(tables)
+	_, tables := b.copyWide(2, func(p copy.Progress) bool { return p.Changes == 4 })
+	b.checkEqual(tables)
 }
 
 func columnsOf(table string) string {
@@ -96,7 +95,7 @@ func columnsOf(table string) string {
 	return "id, u, w, n"
 }
 
-// TestUpsertedValues: in a table with a second unique key each value arrives as it is, and nothing is set by the target itself.
+// TestUpsertedValues checks that values arrive unchanged in a table with a second unique key, and that the target sets no column itself.
 func TestUpsertedValues(t *testing.T) {
 	type column struct {
 		definition string
@@ -107,14 +106,14 @@ func TestUpsertedValues(t *testing.T) {
 		{"DOUBLE", []string{"-0e0", "0e0", "1e300"}}, {"TIMESTAMP(6) NULL", []string{"0", "'2001-01-01 00:00:00.5'"}}, {"DATETIME", []string{"'2023-02-29 01:02:03'", "0"}},
 		{"JSON", []string{"JSON_ARRAY(1.10, 1e0)", "JSON_ARRAY(1.1, 1)", "NULL"}}, {"GEOMETRY", []string{"POINT(1, 2)", "NULL", "POINT(2, 1)"}}, {"LONGBLOB", []string{"REPEAT(x'ff', 100000)", "''"}},
 	}
-	for _, c := range edited {
+	for _, c := range editCases {
 		types = append(types, column{c.definition, c.values})
 	}
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			b, types := newBed(t, family), types
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b, types := newFixture(t, flavor), types
 			key := "UNIQUE ((u + 1))"
-			if family == servers.MariaDB {
+			if flavor == servers.MariaDB {
 				key = "long_text TEXT DEFAULT 'x', UNIQUE (u, long_text)"
 				types = append(slices.Clone(types), column{"UUID", []string{"UUID()", "NULL"}}, column{"INET6", []string{"'::1'", "'2001:db8::1'"}})
 			}
@@ -122,9 +121,9 @@ func TestUpsertedValues(t *testing.T) {
 			for i, c := range types {
 				columns += fmt.Sprintf("c%d %s, ", i, c.definition)
 			}
-			b.both("CREATE DATABASE wide", "USE wide", "CREATE TABLE many ("+columns+key+")")
+			b.runOnBoth("CREATE DATABASE wide", "USE wide", "CREATE TABLE many ("+columns+key+")")
 			b.run(b.from, "INSERT INTO many (id, u) SELECT id - 1, id FROM shop.item WHERE id <= 20")
-			b.whole(1, func(p copy.Progress) bool { return p.Done })
+			b.copyWide(1, func(p copy.Progress) bool { return p.Done })
 			for round, also := range []string{"u = u", "at = at", "u = u + 100"} {
 				for i, c := range types {
 					for k, v := range c.values {
@@ -132,9 +131,9 @@ func TestUpsertedValues(t *testing.T) {
 					}
 				}
 				b.run(b.from, "SET SESSION binlog_row_image = MINIMAL", "DELETE FROM many ORDER BY id DESC LIMIT 1", "SET SESSION binlog_row_image = FULL")
-				_, tables := b.whole(uint64(round+2), reached(b.position()))
-				if b.equal(tables); b.one(b.from, numbers) != b.one(b.dial(b.split[0]), numbers) {
-					t.Fatalf("round %d: members differ by their numbers", round)
+				_, tables := b.copyWide(uint64(round+2), reached(b.position()))
+				if b.checkEqual(tables); b.queryString(b.from, numbers) != b.queryString(b.dial(b.targets[0]), numbers) {
+					t.Fatalf("round %d: ENUM or SET values differ numerically", round)
 				}
 			}
 		})

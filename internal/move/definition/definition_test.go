@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestRead: a table that is made by what was read has the same members and defaults, byte for byte.
-func TestRead(t *testing.T) {
+// TestReadDefinition checks that a table recreated from its definition has byte-identical members and defaults.
+func TestReadDefinition(t *testing.T) {
 	columns := []string{
 		"ENUM('a', '😀', '?', 'it''s ?)', '😁') COLLATE utf8mb4_bin NOT NULL DEFAULT '😁'", "SET('😀', 'a', '😁') COLLATE utf8mb4_bin DEFAULT '😀,a'", "ENUM(x'ff', x'fe', 'a') CHARSET binary",
 		"ENUM('é?', 'b') CHARSET latin1 DEFAULT 'é?'", "ENUM('😀', '😁') CHARSET utf16 COLLATE utf16_bin DEFAULT '😁'", `VARCHAR(9) DEFAULT '😀\\''é' COMMENT 'why? DEFAULT ''?'''`,
@@ -21,7 +21,7 @@ func TestRead(t *testing.T) {
 		"VARCHAR(5) DEFAULT '😀' INVISIBLE CHECK (%s <> CONCAT('x', id))",
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
-		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.Session()})
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.SessionSQL()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,7 +39,7 @@ func TestRead(t *testing.T) {
 		for i, column := range columns {
 			const odd = "`it's\n  ``?`"
 			name := fmt.Sprint("t", i)
-			if s.Family == servers.MySQL { // its constraints of several columns belong to the table
+			if s.Flavor == servers.MySQL { // multi-column constraints must be table constraints
 				column = strings.Replace(column, " CHECK", ", CHECK", 1)
 			}
 			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + strings.ReplaceAll(column, "%s", odd) + ")")
@@ -48,26 +48,26 @@ func TestRead(t *testing.T) {
 				return ask("SELECT HEX(" + odd + "), " + odd + " * 1e0 FROM " + table + " ORDER BY id")
 			}
 			want := has("a." + name)
-			text, err := Read(t.Context(), c, "a", name)
+			text, err := ReadDefinition(t.Context(), c, "a", name)
 			if err != nil {
 				t.Fatal(err)
 			}
 			ask(strings.Replace(text, "CREATE TABLE ", "CREATE TABLE b.", 1))
 			if got := has("b." + name); got != want {
-				t.Errorf("%s has %s, and %s by\n%s", column, want, got, text)
+				t.Errorf("%s: original has %s, copy has %s, created by\n%s", column, want, got, text)
 			}
 		}
 	})
 }
 
-// FuzzGaps: whatever a server prints, gaps are whole literals that follow each other.
-func FuzzGaps(f *testing.F) {
+// FuzzFindLossyLiterals checks that the results are complete, ordered and disjoint for any input.
+func FuzzFindLossyLiterals(f *testing.F) {
 	f.Add("CREATE TABLE `t` (\n  `e` enum('?',x'ff','a''?') DEFAULT '?',\n  `b` binary(2) DEFAULT '\xff\\0'\n)")
 	f.Fuzz(func(t *testing.T, definition string) {
 		end := 0
-		for _, g := range gaps(definition) {
+		for _, g := range findLossyLiterals(definition) {
 			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end || !g.float && (len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'")) {
-				t.Fatalf("%+v behind %d", g, end)
+				t.Fatalf("%+v after offset %d", g, end)
 			}
 			end = g.to
 		}

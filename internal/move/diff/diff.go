@@ -1,8 +1,6 @@
-// Package diff compares the tables of servers of which some follow the others, while all go on: by digests that the servers compute themselves,
-// part by part, and row by row where these differ. Rows that are spread over several servers are compared as if they were on one.
+// Package diff compares tables between a source and a target that replicates from it, while both stay online. It compares server-side checksums chunk by chunk, and individual rows where the checksums differ. Either side can consist of several shards.
 //
-// It changes nothing, opens no connection, and takes no lock. What it calls a difference is one that was there several times, behind the point
-// up to which the copy follows, in a row that did not change meanwhile.
+// It only reads, takes no locks and uses the caller's connections. It reports a difference only if it sees it repeatedly, after the target has caught up, in a row that did not change on the source in the meantime.
 package diff
 
 import (
@@ -18,155 +16,155 @@ import (
 )
 
 const (
-	// sumTries is how often the sums of a part are read before its rows are, which takes ten times as long.
-	sumTries = 3
-	// mostRead is how many rows of a part are compared one by one.
-	mostRead = 3 * slowPart
-	// lookEvery is the pause between two looks at rows that differ: what only one of the servers shows yet is soon there on both.
-	lookEvery = 300 * time.Millisecond
-	// looks is how often rows are read before those that never stand still are given up, proofs how often a difference must be there.
-	looks, proofs = 8, 2
+	// checksumAttempts is how often a chunk is checksummed before its rows are read, which takes ten times as long.
+	checksumAttempts = 3
+	// maxRowsComparedSingly is the size of the largest chunk that is compared row by row.
+	maxRowsComparedSingly = 3 * unseekableChunkRows
+	// recheckDelay is the pause before differing rows are read again. It gives in-flight changes time to reach both sides.
+	recheckDelay = 300 * time.Millisecond
+	// maxPasses is how often rows are read before those that keep changing are reported as unverified. requiredConfirmations is how often a difference must be observed.
+	maxPasses, requiredConfirmations = 8, 2
 )
 
-// ErrCopy is in the chain of errors that came from the copy, and not from the source.
-var ErrCopy = errors.New("the copy can't be read")
+// ErrTarget is wrapped by errors that come from the target and not from the source.
+var ErrTarget = errors.New("cannot read from the target")
 
-// Session is a connection to one server, prepared by move.Session.
+// Session is a connection to one server, initialized with move.SessionSQL.
 type Session interface {
 	QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]client.Value, error)
 	Query(ctx context.Context, sql string) (*client.Rows, error)
 	ServerVersion() string
 }
 
-// What is how a row of the copy differs.
-type What string
+// Kind describes how a target row differs from the source.
+type Kind string
 
-// The differences.
+// Kinds of differences.
 const (
-	Missing What = "missing"
-	Extra   What = "extra"
-	Changed What = "different"
-	// Misplaced is for rows that the copy has, on the wrong one of its servers.
-	Misplaced What = "misplaced"
-	// Somewhere is for rows that can't be told apart, or are too many to be named.
-	Somewhere What = "different somewhere"
+	Missing Kind = "missing"
+	Extra   Kind = "extra"
+	Changed Kind = "different"
+	// Misplaced means that the row is on the wrong target shard.
+	Misplaced Kind = "misplaced"
+	// Unlocated means that the differing rows cannot be identified, because the table has no key or the chunk is too large.
+	Unlocated Kind = "different somewhere"
 )
 
-// Difference is a row that is not the same on both servers.
+// Difference is a row that differs between source and target.
 type Difference struct {
 	Table *move.Table
-	Row   move.Place
-	What  What
+	Row   move.Key
+	Kind  Kind
 }
 
-// Progress is what is known after a part.
+// Progress is the result of comparing one chunk.
 type Progress struct {
-	// At is up to where rows were compared; nil at the end of the table.
-	At move.Place
-	// Rows were looked at in the part. Of Restless ones nobody knows whether they are right: they changed all the time, and the copy was never seen to have what the source had.
-	Rows, Restless uint64
-	Differences    []Difference
-	// Unsure are the restless rows that can be named. What they are is not known.
-	Unsure []Difference
+	// LastKey is the key up to which rows were compared. It is nil at the end of the table.
+	LastKey move.Key
+	// Rows counts the rows in the chunk. Unverified counts those that changed constantly and were never seen to match, so their state is unknown.
+	Rows, Unverified uint64
+	Differences      []Difference
+	// UnverifiedRows lists the unverified rows that can be identified. Their Kind is empty.
+	UnverifiedRows []Difference
 }
 
-// Pair are two sides, each of one server or of several that have different rows. It is for one goroutine at a time.
+// Pair holds sessions on a source and a target. Each side is one server, or several with disjoint rows. A Pair is not safe for concurrent use.
 type Pair struct {
-	Source, Copy []Session
-	// There is the table on the side of the copy; nil if it has the same name in a database of the same name.
-	There func(*move.Table) *move.Table
-	// Settle waits until the copy has all that the source had when it was called.
-	Settle func(ctx context.Context) error
-	// Place says where the rows of the copy's table belong, and Ranges which of them each of its servers is to have; nil if any of them may have any row.
-	Place  *move.Placement
-	Ranges []vindex.KeyRange
-	// strays are the rows of the part that was looked at last which are on the wrong server.
-	strays []move.Place
-	// size is that of the next part, also of the next table.
-	size size
+	Source, Target []Session
+	// TargetTable maps a source table to the target table. It can be nil if database and table names are the same.
+	TargetTable func(*move.Table) *move.Table
+	// WaitCaughtUp waits until the target has applied everything that the source had committed at the time of the call.
+	WaitCaughtUp func(ctx context.Context) error
+	// Placement computes the keyspace IDs of target rows, and Ranges holds the key range of each target server. If it is nil, rows may be on any server.
+	Placement *move.Placement
+	Ranges    []vindex.KeyRange
+	// misplaced holds the keys of the misplaced rows in the last chunk.
+	misplaced []move.Key
+	// sizer chooses the size of the next chunk. It carries over to the next table.
+	sizer chunkSizer
 }
 
-func (p *Pair) there(t *move.Table) *move.Table {
-	if p.There == nil {
+func (p *Pair) targetTable(t *move.Table) *move.Table {
+	if p.TargetTable == nil {
 		return t
 	}
-	return p.There(t)
+	return p.TargetTable(t)
 }
 
-// compare compares a part: first as a whole, again when the copy has caught up, and then its rows. It tells of the first look.
-func (p *Pair) compare(ctx context.Context, t *move.Table, of part, first func(look)) (Progress, error) {
-	var most uint64
-	for again := range sumTries {
-		if again > 0 {
-			if err := p.Settle(ctx); err != nil {
+// compareChunk compares checksums, retries after the target has caught up, and finally compares rows. It passes the outcome of the first checksum to onFirstSample.
+func (p *Pair) compareChunk(ctx context.Context, t *move.Table, c chunk, onFirstSample func(sample)) (Progress, error) {
+	var rowCount uint64
+	for attempt := range checksumAttempts {
+		if attempt > 0 {
+			if err := p.WaitCaughtUp(ctx); err != nil {
 				return Progress{}, err
 			}
 		}
-		began := time.Now()
-		here, there, err := p.sums(ctx, t, of)
-		if again == 0 && err == nil {
-			first(look{rows: here.rows, took: time.Since(began), equal: here == there})
+		start := time.Now()
+		source, target, err := p.checksums(ctx, t, c)
+		if attempt == 0 && err == nil {
+			onFirstSample(sample{rows: source.rows, elapsed: time.Since(start), equal: source == target})
 		}
-		if err != nil || here == there {
-			return Progress{Rows: here.rows}, err
+		if err != nil || source == target {
+			return Progress{Rows: source.rows}, err
 		}
-		most = max(here.rows, there.rows)
+		rowCount = max(source.rows, target.rows)
 	}
-	if t.Walkable() && most <= mostRead {
-		return p.rows(ctx, t, of.Range)
+	if t.HasKey() && rowCount <= maxRowsComparedSingly {
+		return p.compareRows(ctx, t, c.Range)
 	}
-	for range looks {
-		if err := p.Settle(ctx); err != nil {
+	for range maxPasses {
+		if err := p.WaitCaughtUp(ctx); err != nil {
 			return Progress{}, err
 		}
-		here, there, err := p.sums(ctx, t, of)
-		if err != nil || here == there {
-			return Progress{Rows: here.rows}, err
+		source, target, err := p.checksums(ctx, t, c)
+		if err != nil || source == target {
+			return Progress{Rows: source.rows}, err
 		}
 		if err := pause(ctx); err != nil {
 			return Progress{}, err
 		}
 	}
-	return p.whole(ctx, t, of.Range)
+	return p.compareByChecksumOnly(ctx, t, c.Range)
 }
 
 func pause(ctx context.Context) error {
 	select {
-	case <-time.After(lookEvery):
+	case <-time.After(recheckDelay):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// whole judges a part whose rows can't be told apart, or are too many, and that was different at every look: if it does not change, the copy is wrong.
-func (p *Pair) whole(ctx context.Context, t *move.Table, r move.Range) (Progress, error) {
-	before, err := p.sum(ctx, p.Source, t, r)
+// compareByChecksumOnly handles a chunk whose checksums never matched and whose rows have no key or are too many to read. The target is wrong if the source's checksum is stable.
+func (p *Pair) compareByChecksumOnly(ctx context.Context, t *move.Table, r move.Range) (Progress, error) {
+	before, err := p.checksum(ctx, p.Source, t, r)
 	if err == nil {
-		err = p.Settle(ctx)
+		err = p.WaitCaughtUp(ctx)
 	}
 	if err != nil {
 		return Progress{}, err
 	}
-	there, err := p.sum(ctx, p.Copy, p.there(t), r)
+	target, err := p.checksum(ctx, p.Target, p.targetTable(t), r)
 	if err != nil {
-		return Progress{}, ofCopy(err)
+		return Progress{}, targetError(err)
 	}
-	after, err := p.sum(ctx, p.Source, t, r)
+	after, err := p.checksum(ctx, p.Source, t, r)
 	switch {
 	case err != nil:
 		return Progress{}, err
-	case there == before || there == after:
+	case target == before || target == after:
 		return Progress{Rows: after.rows}, nil
 	case before != after:
-		return Progress{Rows: after.rows, Restless: after.rows}, nil
+		return Progress{Rows: after.rows, Unverified: after.rows}, nil
 	}
-	return Progress{Rows: after.rows, Differences: []Difference{{Table: t, What: Somewhere}}}, nil
+	return Progress{Rows: after.rows, Differences: []Difference{{Table: t, Kind: Unlocated}}}, nil
 }
 
-func ofCopy(err error) error {
+func targetError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %w", ErrCopy, err)
+	return fmt.Errorf("%w: %w", ErrTarget, err)
 }

@@ -20,20 +20,20 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// twins are two servers of a family on which the same is done.
-type twins struct {
-	t           *testing.T
-	family      string
-	here, there *client.Conn
-	socket      string // of the first
+// fixture holds two servers of the same flavor.
+type fixture struct {
+	t              *testing.T
+	flavorKind     string
+	source, target *client.Conn
+	socket         string // of the source
 }
 
-func newTwins(t *testing.T, family string) *twins {
+func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	w := &twins{t: t, family: family}
-	for i, c := range []**client.Conn{&w.here, &w.there} {
-		s := servers.StartWith(t, family, servers.Options{ServerID: uint32(i + 1)})
-		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: move.Session()})
+	w := &fixture{t: t, flavorKind: flavorKind}
+	for i, c := range []**client.Conn{&w.source, &w.target} {
+		s := servers.StartWith(t, flavorKind, servers.Options{ServerID: uint32(i + 1)})
+		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: move.SessionSQL()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,11 +42,11 @@ func newTwins(t *testing.T, family string) *twins {
 			w.socket = s.Socket
 		}
 	}
-	w.both("CREATE DATABASE shop", "USE shop")
+	w.runOnBoth("CREATE DATABASE shop", "USE shop")
 	return w
 }
 
-func (w *twins) run(c *client.Conn, statements ...string) {
+func (w *fixture) run(c *client.Conn, statements ...string) {
 	w.t.Helper()
 	for _, s := range statements {
 		if _, err := c.Exec(w.t.Context(), s); err != nil {
@@ -55,61 +55,61 @@ func (w *twins) run(c *client.Conn, statements ...string) {
 	}
 }
 
-func (w *twins) both(statements ...string) {
+func (w *fixture) runOnBoth(statements ...string) {
 	w.t.Helper()
-	w.run(w.here, statements...)
-	w.run(w.there, statements...)
+	w.run(w.source, statements...)
+	w.run(w.target, statements...)
 }
 
-func (w *twins) table(name string) *move.Table {
+func (w *fixture) table(name string) *move.Table {
 	w.t.Helper()
-	tables, err := diff.Tables(w.t.Context(), w.here, "shop", []string{name})
+	tables, err := diff.Tables(w.t.Context(), w.source, "shop", []string{name})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	return tables[0]
 }
 
-// aged is a session that is asked what the oldest server can answer: the sums of all releases must be the same.
-type aged struct{ *client.Conn }
+// oldServer is a session that reports the oldest supported version. Checksums must agree across versions.
+type oldServer struct{ *client.Conn }
 
-func (aged) ServerVersion() string { return "5.7.44" }
+func (oldServer) ServerVersion() string { return "5.7.44" }
 
-// compare returns how many rows were compared, in parts of n, and what differs. The copy is taken for the oldest server; equal rows must be so for one of the source's release too.
-func (w *twins) compare(t *move.Table, n int) (rows int, found []string) {
+// compare compares a table in chunks of n rows and returns the row count and the differences. It treats the target as the oldest version first. If the rows match, it repeats the comparison with the real version.
+func (w *fixture) compare(t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
-	if rows, found = w.compareWith(aged{w.there}, t, n); found != nil {
+	if rows, found = w.compareWith(oldServer{w.target}, t, n); found != nil {
 		return rows, found
 	}
-	return w.compareWith(w.there, t, n)
+	return w.compareWith(w.target, t, n)
 }
 
-func (w *twins) compareWith(there diff.Session, t *move.Table, n int) (rows int, found []string) {
+func (w *fixture) compareWith(target diff.Session, t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
-	settled := false
-	p := diff.Pair{Source: []diff.Session{w.here}, Copy: []diff.Session{there}, Settle: func(context.Context) error { settled = true; return nil }}
-	p.SetPart(n)
+	waited := false
+	p := diff.Pair{Source: []diff.Session{w.source}, Target: []diff.Session{target}, WaitCaughtUp: func(context.Context) error { waited = true; return nil }}
+	p.SetChunkRows(n)
 	err := p.Compare(w.t.Context(), t, nil, func(g diff.Progress) error {
-		p.SetPart(n)
+		p.SetChunkRows(n)
 		rows += int(g.Rows)
 		for _, d := range g.Differences {
-			found = append(found, fmt.Sprintf("(%s) %s", d.Row, d.What))
+			found = append(found, fmt.Sprintf("(%s) %s", d.Row, d.Kind))
 		}
 		return nil
 	})
 	if err != nil {
 		w.t.Errorf("compare %s: %v", t, err)
 	}
-	if settled && len(found) == 0 {
-		w.t.Errorf("the rows of %s are equal, and their sums are not", t)
+	if waited && len(found) == 0 {
+		w.t.Errorf("the rows of %s are equal but their checksums differ", t)
 	}
 	return rows, found
 }
 
-// column is a type with values that must all count as different; family has it, "" is both.
+// column is a type with values that must all compare as different. An empty flavorKind means that both flavors have the type.
 type column struct {
-	def, family string
-	values      []string
+	def, flavorKind string
+	values          []string
 }
 
 var columns = []column{
@@ -139,18 +139,18 @@ var columns = []column{
 	{def: "SET('','x')", values: []string{"0", "1", "2", "3"}},
 	{def: "JSON", values: []string{`'{"a": 1}'`, `'{"a": "1"}'`, `'[]'`, `'null'`}},
 	{def: "GEOMETRY", values: []string{"ST_GeomFromText('POINT(1 2)')", "ST_GeomFromText('POINT(1 3)')", "ST_GeomFromText('POINT(1 2)', 4326)"}},
-	{def: "UUID", family: servers.MariaDB, values: []string{"'123e4567-e89b-12d3-a456-426655440000'", "'123e4567-e89b-12d3-a456-426655440001'"}},
-	{def: "INET6", family: servers.MariaDB, values: []string{"'::1'", "'::2'"}},
-	{def: "VECTOR(2)", family: servers.MySQL, values: []string{"TO_VECTOR('[1,2]')", "TO_VECTOR('[1,3]')"}},
+	{def: "UUID", flavorKind: servers.MariaDB, values: []string{"'123e4567-e89b-12d3-a456-426655440000'", "'123e4567-e89b-12d3-a456-426655440001'"}},
+	{def: "INET6", flavorKind: servers.MariaDB, values: []string{"'::1'", "'::2'"}},
+	{def: "VECTOR(2)", flavorKind: servers.MySQL, values: []string{"TO_VECTOR('[1,2]')", "TO_VECTOR('[1,3]')"}},
 }
 
-// TestTypes: every value of every type is equal to itself on another server, and to no other value, NULL included.
+// TestTypes checks that each value of each type equals itself on another server and differs from all other values, including NULL.
 func TestTypes(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newTwins(t, family)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			w := newFixture(t, flavorKind)
 			for i, c := range columns {
-				if c.family != "" && c.family != family {
+				if c.flavorKind != "" && c.flavorKind != flavorKind {
 					continue
 				}
 				name := fmt.Sprintf("t%d", i)
@@ -158,10 +158,10 @@ func TestTypes(t *testing.T) {
 				if !strings.Contains(c.def, "NULL") {
 					null = " NULL"
 				}
-				w.both(fmt.Sprintf("CREATE TABLE %s (id INT PRIMARY KEY, v %s%s, other INT NULL, twice INT AS (id * 2))", name, c.def, null))
+				w.runOnBoth(fmt.Sprintf("CREATE TABLE %s (id INT PRIMARY KEY, v %s%s, other INT NULL, twice INT AS (id * 2))", name, c.def, null))
 				values := append([]string{"NULL"}, c.values...)
 				for k, v := range values {
-					w.both(fmt.Sprintf("INSERT INTO %s (id, v) VALUES (%d, %s)", name, k, v))
+					w.runOnBoth(fmt.Sprintf("INSERT INTO %s (id, v) VALUES (%d, %s)", name, k, v))
 				}
 				table := w.table(name)
 				if rows, found := w.compare(table, 2); rows != len(values) || found != nil {
@@ -173,7 +173,7 @@ func TestTypes(t *testing.T) {
 				}
 				// Each row now gets the value of the next.
 				for k := range values {
-					w.run(w.there, fmt.Sprintf("UPDATE %s SET v = %s WHERE id = %d", name, values[(k+1)%len(values)], k))
+					w.run(w.target, fmt.Sprintf("UPDATE %s SET v = %s WHERE id = %d", name, values[(k+1)%len(values)], k))
 				}
 				if _, found := w.compare(table, 1000); len(found) != len(values) {
 					t.Errorf("%s: %d of %d differences were found: %v", c.def, len(found), len(values), found)
@@ -183,28 +183,28 @@ func TestTypes(t *testing.T) {
 	}
 }
 
-// copyRows writes the first server's rows to the second, as they are read there.
-func (w *twins) copyRows(t *move.Table) {
+// copyRows copies the source's rows to the target through the text encoding.
+func (w *fixture) copyRows(t *move.Table) {
 	w.t.Helper()
-	rows, err := w.here.Query(w.t.Context(), t.Read(move.Range{}, 1000))
+	rows, err := w.source.Query(w.t.Context(), t.SelectRangeSQL(move.Range{}, 1000))
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	batch := t.NewBatch()
 	for rows.Next() {
-		batch.Fill(t.RowOfText(rows.Values()))
+		batch.AddCopied(t.RowFromText(rows.Values()))
 	}
 	if err := rows.Close(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.run(w.there, "DELETE FROM "+t.String())
-	w.run(w.there, statements(batch, 1<<20)...)
+	w.run(w.target, "DELETE FROM "+t.String())
+	w.run(w.target, statements(batch, 1<<20)...)
 }
 
-// keys are the columns of primary keys, with an expression of n that gives each row another value.
+// keys lists primary keys, with expressions of n that give each row a distinct value.
 var keys = []struct {
-	columns, key, family string
-	values               []string
+	columns, key, flavorKind string
+	values                   []string
 }{
 	{"a BIGINT", "a", "", []string{"n * 7 - 300"}},
 	{"a INT, b INT", "b, a", "", []string{"n % 5", "n DIV 5"}},
@@ -221,53 +221,53 @@ var keys = []struct {
 	{"a UUID", "a", servers.MariaDB, []string{"CONCAT('123e4567-e89b-12d3-a456-', LPAD(n, 12, '0'))"}},
 }
 
-// TestKeys: a table is gone through by keys of every type, whatever the size of the parts: each row once.
+// TestKeys checks that a scan visits each row once, for all key types and chunk sizes.
 func TestKeys(t *testing.T) {
 	const n = 300
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newTwins(t, family)
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			w := newFixture(t, flavorKind)
 			for i, k := range keys {
-				if k.family != "" && k.family != family {
+				if k.flavorKind != "" && k.flavorKind != flavorKind {
 					continue
 				}
 				name := fmt.Sprintf("k%d", i)
-				w.both(fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
+				w.runOnBoth(fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
 					"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < %d) SELECT %s, 0 FROM s", name, n, strings.Join(k.values, ", ")))
 				table := w.table(name)
-				for _, part := range []int{1, 7, 300, 301} {
-					if rows, found := w.compare(table, part); rows != n || found != nil {
-						t.Errorf("PRIMARY KEY (%s) of %s in parts of %d: %d rows, found %v", k.key, k.columns, part, rows, found)
+				for _, chunkRows := range []int{1, 7, 300, 301} {
+					if rows, found := w.compare(table, chunkRows); rows != n || found != nil {
+						t.Errorf("PRIMARY KEY (%s) of %s in chunks of %d: %d rows, found %v", k.key, k.columns, chunkRows, rows, found)
 					}
 				}
-				w.run(w.there, fmt.Sprintf("UPDATE %s SET v = 1 ORDER BY %s LIMIT 1", name, k.key), fmt.Sprintf("DELETE FROM %s WHERE v = 0 ORDER BY %s LIMIT 1", name, k.key))
+				w.run(w.target, fmt.Sprintf("UPDATE %s SET v = 1 ORDER BY %s LIMIT 1", name, k.key), fmt.Sprintf("DELETE FROM %s WHERE v = 0 ORDER BY %s LIMIT 1", name, k.key))
 				if _, found := w.compare(table, 7); len(found) != 2 || !strings.HasSuffix(strings.Join(found, "|"), "missing") && !strings.Contains(strings.Join(found, "|"), "missing|") {
-					t.Errorf("PRIMARY KEY (%s) of %s: of a changed and a missing row were found: %v", k.key, k.columns, found)
+					t.Errorf("PRIMARY KEY (%s) of %s: want one changed and one missing row, found %v", k.key, k.columns, found)
 				}
 			}
 		})
 	}
 }
 
-// TestPlaces: a row has the same place whether it was read or came by the binary log. Copies rely on it to know which of the rows that they read have changed.
-func TestPlaces(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newTwins(t, family)
+// TestKeysMatchBinlog checks that a row has the same Key in a query result and in the binlog. The copier relies on this to detect which copied rows have changed.
+func TestKeysMatchBinlog(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			w := newFixture(t, flavorKind)
 			stream := w.stream()
 			for i, k := range append(keys, struct {
-				columns, key, family string
-				values               []string
+				columns, key, flavorKind string
+				values                   []string
 			}{"a INT(7) ZEROFILL, b DECIMAL(9,3) ZEROFILL, c CHAR(9) CHARACTER SET utf8mb3", "a, b, c", "", []string{"n - 1", "n / 10 - 0.1", "'x '"}}) {
-				if k.family != "" && k.family != family {
+				if k.flavorKind != "" && k.flavorKind != flavorKind {
 					continue
 				}
 				name := fmt.Sprintf("p%d", i)
-				w.run(w.here, fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
+				w.run(w.source, fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
 					"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 50) SELECT %s, 0 FROM s", name, strings.Join(k.values, ", ")))
 				table := w.table(name)
-				came := map[string]bool{}
-				for len(came) < 50 {
+				fromBinlog := map[string]bool{}
+				for len(fromBinlog) < 50 {
 					e, err := stream.Next()
 					if err != nil {
 						t.Fatal(err)
@@ -280,14 +280,14 @@ func TestPlaces(t *testing.T) {
 						t.Fatal(err)
 					}
 					for rows.Next() {
-						row, err := table.RowOf(rows.After())
+						row, err := table.RowFromEvent(rows.After())
 						if err != nil {
 							t.Fatal(err)
 						}
-						came[row.Place().String()] = true
+						fromBinlog[row.Key().String()] = true
 					}
 				}
-				_, rows, err := w.here.QueryAll(t.Context(), table.Read(move.Range{}, 100))
+				_, rows, err := w.source.QueryAll(t.Context(), table.SelectRangeSQL(move.Range{}, 100))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -296,8 +296,8 @@ func TestPlaces(t *testing.T) {
 					for i := range r {
 						values[i] = r[i]
 					}
-					if at := table.RowOfText(values).Place().String(); !came[at] {
-						t.Errorf("PRIMARY KEY (%s) of %s: a row that is read at (%s) came by the log from none of %d places", k.key, k.columns, at, len(came))
+					if at := table.RowFromText(values).Key().String(); !fromBinlog[at] {
+						t.Errorf("PRIMARY KEY (%s) of %s: key (%s) from the query matches none of the %d keys from the binlog", k.key, k.columns, at, len(fromBinlog))
 						break
 					}
 				}
@@ -306,26 +306,26 @@ func TestPlaces(t *testing.T) {
 	}
 }
 
-// TestOdd: tables without a key are compared as a whole, keys that servers ignore are not used, and names that are not there are an error.
-func TestOdd(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			w := newTwins(t, family)
-			w.both("CREATE TABLE `it``s` (a INT, `b c` VARCHAR(20))", "INSERT INTO `it``s` VALUES (1, 'x'), (1, 'x'), (2, NULL)", "CREATE VIEW seen AS SELECT 1 AS a")
+// TestUnusualTables checks that tables without a key are compared as a whole, that invisible indexes are not used, and that a missing table is an error.
+func TestUnusualTables(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			w := newFixture(t, flavorKind)
+			w.runOnBoth("CREATE TABLE `it``s` (a INT, `b c` VARCHAR(20))", "INSERT INTO `it``s` VALUES (1, 'x'), (1, 'x'), (2, NULL)", "CREATE VIEW seen AS SELECT 1 AS a")
 			if rows, found := w.compare(w.table("it`s"), 1); rows != 3 || found != nil {
 				t.Errorf("without a key: %d rows, found %v", rows, found)
 			}
-			w.run(w.there, "DELETE FROM `it``s` WHERE a = 1", "INSERT INTO `it``s` VALUES (3, 'y'), (3, 'y')")
+			w.run(w.target, "DELETE FROM `it``s` WHERE a = 1", "INSERT INTO `it``s` VALUES (3, 'y'), (3, 'y')")
 			if _, found := w.compare(w.table("it`s"), 1); len(found) != 1 {
 				t.Errorf("pairs of equal rows were replaced by pairs of others: found %v", found)
 			}
-			hidden := map[string]string{servers.MySQL: "INVISIBLE", servers.MariaDB: "IGNORED"}[family]
-			w.both("CREATE TABLE hidden (a INT NOT NULL, b INT NOT NULL, UNIQUE KEY l (b, a), UNIQUE KEY k (a) "+hidden+")", "INSERT INTO hidden VALUES (1, 2)")
+			hidden := map[string]string{servers.MySQL: "INVISIBLE", servers.MariaDB: "IGNORED"}[flavorKind]
+			w.runOnBoth("CREATE TABLE hidden (a INT NOT NULL, b INT NOT NULL, UNIQUE KEY l (b, a), UNIQUE KEY k (a) "+hidden+")", "INSERT INTO hidden VALUES (1, 2)")
 			if rows, found := w.compare(w.table("hidden"), 1); rows != 1 || found != nil {
 				t.Errorf("with a hidden key: %d rows, found %v", rows, found)
 			}
 			for _, name := range []string{"gone", "seen"} {
-				if _, err := diff.Tables(t.Context(), w.here, "shop", []string{name}); !errors.Is(err, diff.ErrNoTable) {
+				if _, err := diff.Tables(t.Context(), w.source, "shop", []string{name}); !errors.Is(err, diff.ErrNoTable) {
 					t.Errorf("table %s: %v", name, err)
 				}
 			}
@@ -333,22 +333,21 @@ func TestOdd(t *testing.T) {
 	}
 }
 
-// TestBatches: what a server's binary log says of random changes, written to another server in batches, makes the two equal, unique keys, changed keys and a repeated
-// batch included.
+// TestBatches checks that applying random binlog changes in batches makes the target equal to the source. It covers unique keys, key changes and repeated batches.
 func TestBatches(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
 			seed := uint64(time.Now().UnixNano())
 			t.Logf("seed %d", seed)
 			rnd := rand.New(rand.NewPCG(seed, 0))
-			w := newTwins(t, family)
-			w.both("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT AS (u * 2), PRIMARY KEY (a, b))",
+			w := newFixture(t, flavorKind)
+			w.runOnBoth("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT AS (u * 2), PRIMARY KEY (a, b))",
 				"SET SESSION foreign_key_checks = 0")
 			table := w.table("r")
 			stream, writer := w.stream(), w.writer()
 			for range 30 {
 				batch, changes := table.NewBatch(), 0
-				w.run(w.here, "BEGIN")
+				w.run(w.source, "BEGIN")
 				for range 200 {
 					a, b, u := rnd.IntN(12), string("aAbBé"[rnd.IntN(4)]), rnd.IntN(60)
 					for _, q := range []string{
@@ -357,10 +356,10 @@ func TestBatches(t *testing.T) {
 						fmt.Sprintf("UPDATE IGNORE r SET a = %d, b = '%s' WHERE u = %d", rnd.IntN(12), b, u),
 						fmt.Sprintf("DELETE FROM r WHERE u = %d", rnd.IntN(60)),
 					}[rnd.IntN(4):][:1] {
-						w.run(w.here, q)
+						w.run(w.source, q)
 					}
 				}
-				w.run(w.here, "COMMIT")
+				w.run(w.source, "COMMIT")
 				for end := false; !end; {
 					e, err := stream.Next()
 					if err != nil {
@@ -386,25 +385,25 @@ func TestBatches(t *testing.T) {
 	}
 }
 
-// writer writes to the second server as a stream does, which sees to the claims of a batch's statements.
-func (w *twins) writer() *apply.Writer {
+// writer returns an applier for the target, which handles the conditional writes of a batch.
+func (w *fixture) writer() *apply.Writer {
 	w.t.Helper()
-	w.run(w.there, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamDefinition+")", move.CreateStream("s", 0, "", ""))
-	writer, _, _, err := apply.Take(w.t.Context(), w.there, "s", 1)
+	w.run(w.target, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", move.CreateStreamSQL("s", 0, "", ""))
+	writer, _, _, err := apply.Acquire(w.t.Context(), w.target, "s", 1)
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	return writer
 }
 
-// stream reads what is changed on the first server from now on.
-func (w *twins) stream() *dump.Stream {
+// stream opens the source's binlog at its current position.
+func (w *fixture) stream() *dump.Stream {
 	w.t.Helper()
-	fl, _, err := flavor.Detect(w.here.ServerVersion())
+	fl, _, err := flavor.Detect(w.source.ServerVersion())
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	columns, rows, err := w.here.QueryAll(w.t.Context(), fl.StateQuery())
+	columns, rows, err := w.source.QueryAll(w.t.Context(), fl.StateQuery())
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -412,7 +411,7 @@ func (w *twins) stream() *dump.Stream {
 	for i, c := range columns {
 		state[c.Name] = rows[0][i].String()
 	}
-	from, err := gtid.Parse(fl.Family(), *fl.ParseState(state).Executed)
+	from, err := gtid.Parse(fl.Kind(), *fl.ParseState(state).Executed)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -429,18 +428,18 @@ func (w *twins) stream() *dump.Stream {
 }
 
 // collect puts the rows of an event into a batch.
-func (w *twins) collect(table *move.Table, batch *move.Batch, e *event.Rows) (n int) {
+func (w *fixture) collect(table *move.Table, batch *move.Batch, e *event.Rows) (n int) {
 	w.t.Helper()
 	for e.Next() {
-		before, err := table.RowOf(e.Before())
+		before, err := table.RowFromEvent(e.Before())
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		after, err := table.RowOf(e.After())
+		after, err := table.RowFromEvent(e.After())
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		batch.Change(before, after)
+		batch.AddChange(before, after)
 		n++
 	}
 	if err := e.Err(); err != nil {
@@ -449,8 +448,8 @@ func (w *twins) collect(table *move.Table, batch *move.Batch, e *event.Rows) (n 
 	return n
 }
 
-func statements(b *move.Batch, most int) (out []string) {
-	for sql := range b.Statements(most) {
+func statements(b *move.Batch, maxBytes int) (out []string) {
+	for sql := range b.Statements(maxBytes) {
 		out = append(out, sql)
 	}
 	return out

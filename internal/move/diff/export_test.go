@@ -1,4 +1,4 @@
 package diff
 
-// SetPart sets how many rows the next part has.
-func (p *Pair) SetPart(n int) { p.size = size{rows: n} }
+// SetChunkRows sets the size of the next chunk.
+func (p *Pair) SetChunkRows(n int) { p.sizer = chunkSizer{rows: n} }

@@ -12,10 +12,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// orders are keys whose first columns have few values, with those of the nth row.
+// orders lists keys whose leading columns have few distinct values, with the values of the nth row.
 var orders = []struct {
-	columns, key, values, family string
-	// slow says that servers can't seek in it.
+	columns, key, values, flavor string
+	// slow is true if the server cannot seek on the key.
 	slow bool
 }{
 	{columns: "a INT, b INT", key: "a, b", values: "n % 2, n"},
@@ -27,7 +27,7 @@ var orders = []struct {
 	{columns: "a DATE, b DECIMAL(30, 10)", key: "a, b", values: "ELT(1 + n % 3, '0000-00-00', '2024-00-00', '2024-02-31'), n / 7"},
 	{columns: "a TIMESTAMP(3), b TIME(3)", key: "a, b", values: "ELT(1 + n % 2, '0000-00-00', '2024-01-01'), SEC_TO_TIME(n / 8 - 100)"},
 	{columns: "a YEAR, b BIT(64)", key: "a, b", values: "n % 2 * 2000, 9223372036854775808 - 1000 + n"},
-	{columns: "a UUID, b INT", key: "a, b", values: "CONCAT('123e4567-e89b-12d3-a456-', LPAD(n % 2, 12, '0')), n", family: servers.MariaDB},
+	{columns: "a UUID, b INT", key: "a, b", values: "CONCAT('123e4567-e89b-12d3-a456-', LPAD(n % 2, 12, '0')), n", flavor: servers.MariaDB},
 	{columns: "a ENUM('z', '3', ''), b INT", key: "a, b", values: "n % 4, n"},
 	{columns: "a ENUM('it''s', 'x,y'), b INT", key: "a, b", values: "1 + n % 2, n"},
 	{columns: "a SET('z', '1'), b INT", key: "a, b", values: "n % 4, n"},
@@ -51,76 +51,75 @@ func setOf(n int) string {
 	return "SET(" + strings.Join(members, ", ") + ")"
 }
 
-// TestOrder: each part of a table has the rows that a read of the whole table has there, and a server touches hardly any others to find, read, sum up or delete them. Else the time of a copy
-// would grow with the square of the rows that begin with the same value.
-func TestOrder(t *testing.T) {
-	servers.ForEach(t, func(t *testing.T, s *servers.Server) { walkAll(t, s.Addr, s.Family) })
-	for _, program := range servers.Older() { // without what only some releases have
-		t.Run(program, func(t *testing.T) { walkAll(t, servers.StartForeign(t, program), "") })
+// TestScanOrder checks that each chunk has the same rows as that section of a full scan. It also checks that the server examines few other rows to find, read, checksum or delete them. Otherwise the copy time would be quadratic in the number of rows with the same key prefix.
+func TestScanOrder(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) { checkAllScans(t, s.Addr, s.Flavor) })
+	for _, binary := range servers.OlderBinaries() { // skip version-specific types
+		t.Run(binary, func(t *testing.T) { checkAllScans(t, servers.StartExternal(t, binary), "") })
 	}
 }
 
-func walkAll(t *testing.T, addr, family string) {
-	conn, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", InitSQL: move.Session()})
+func checkAllScans(t *testing.T, addr, flavor string) {
+	conn, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", InitSQL: move.SessionSQL()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	w, rows := &twins{t: t, here: conn}, make([]string, 2500)
+	w, rows := &fixture{t: t, source: conn}, make([]string, 2500)
 	for n := range rows {
 		rows[n] = fmt.Sprintf("(%d)", n)
 	}
 	w.run(conn, "CREATE DATABASE shop", "USE shop", "CREATE TABLE s (n INT PRIMARY KEY)", "INSERT INTO s VALUES "+strings.Join(rows, ", "))
 	for _, o := range orders {
-		if o.family != "" && o.family != family {
+		if o.flavor != "" && o.flavor != flavor {
 			continue
 		}
 		w.run(conn, "DROP TABLE IF EXISTS t", fmt.Sprintf("CREATE TABLE t (%s, v INT, PRIMARY KEY (%s))", o.columns, o.key), "INSERT INTO t SELECT "+o.values+", 0 FROM s")
-		w.query("ANALYZE TABLE t") // else plans depend on whether the server has come to it by itself
+		w.query("ANALYZE TABLE t") // make plans independent of background statistics updates
 		table := w.table("t")
-		if err := w.walk(table, o.slow); err != nil || table.Seekable() == o.slow {
+		if err := w.checkScan(table, o.slow); err != nil || table.Seekable() == o.slow {
 			t.Errorf("PRIMARY KEY (%s) of %.80s, seekable %v: %v", o.key, o.columns, table.Seekable(), err)
 		}
 	}
 }
 
-// walk goes through a table whose key is its first columns, and says what is wrong first.
-func (w *twins) walk(t *move.Table, slow bool) error {
-	const part = 125
-	all, _ := w.places(t, t.Read(move.Range{}, 1<<20))
-	var after move.Place
-	var ends []move.Place
+// checkScan scans a table whose key is its leading columns and returns the first problem.
+func (w *fixture) checkScan(t *move.Table, slow bool) error {
+	const chunkRows = 125
+	all, _ := w.queryKeys(t, t.SelectRangeSQL(move.Range{}, 1<<20))
+	var after move.Key
+	var ends []move.Key
 	type expected struct {
 		query string
-		rows  []move.Place
+		rows  []move.Key
 	}
 	var steps []expected
-	gone := t.NewBatch()
-	for rows := range slices.Chunk(all, part) {
+	deletes := t.NewBatch()
+	for rows := range slices.Chunk(all, chunkRows) {
 		r := move.Range{After: after, Upto: rows[len(rows)-1]}
-		steps = append(steps, expected{t.Next(after, len(rows)), rows[len(rows)-1:]}, expected{t.Nth(r, 1), rows[:1]},
-			expected{t.Read(move.Range{After: after}, part), rows}, expected{t.Read(r, 2*part), rows}, expected{t.Rows(r), rows})
+		steps = append(steps, expected{t.ChunkEndSQL(after, len(rows)), rows[len(rows)-1:]}, expected{t.NthKeySQL(r, 1), rows[:1]},
+			expected{t.SelectRangeSQL(move.Range{After: after}, chunkRows), rows}, expected{t.SelectRangeSQL(r, 2*chunkRows), rows}, expected{t.RowDigestsSQL(r), rows})
 		after, ends = r.Upto, append(ends, r.Upto)
-		gone.Change(t.RowAt(after), move.Row{})
+		deletes.AddChange(t.KeyOnlyRow(after), move.Row{})
 	}
-	steps = append(steps, expected{t.Rows(move.Range{After: after}), nil}, expected{t.RowsAt(ends...), ends}, expected{statements(gone, 1<<20)[0], nil}, expected{t.RowsAt(ends...), nil})
-	sorted := func(rows []move.Place) []move.Place { return slices.SortedFunc(slices.Values(rows), slices.Compare) }
+	steps = append(steps, expected{t.RowDigestsSQL(move.Range{After: after}), nil}, expected{t.RowDigestsAtSQL(ends...), ends}, expected{statements(deletes, 1<<20)[0], nil}, expected{t.RowDigestsAtSQL(ends...), nil})
+	sorted := func(rows []move.Key) []move.Key { return slices.SortedFunc(slices.Values(rows), slices.Compare) }
 	for _, s := range steps {
-		switch got, touched := w.places(t, s.query); {
+		switch got, touched := w.queryKeys(t, s.query); {
 		case !slices.EqualFunc(sorted(got), sorted(s.rows), slices.Equal):
-			return fmt.Errorf("%d rows are not the %d that are wanted of %.600s", len(got), len(s.rows), s.query)
-		case touched > 2*part && !slow:
-			return fmt.Errorf("%d rows are touched for %.600s", touched, s.query)
+			return fmt.Errorf("got %d rows that differ from the %d expected for %.600s", len(got), len(s.rows), s.query)
+		case touched > 2*chunkRows && !slow:
+			return fmt.Errorf("%d rows examined for %.600s", touched, s.query)
 		}
 	}
 	return nil
 }
 
-// places returns those of a query's rows, and how many rows the server has gone through for it.
-func (w *twins) places(t *move.Table, query string) (out []move.Place, touched int) {
-	w.run(w.here, "FLUSH LOCAL STATUS")
+// queryKeys returns the keys of a query's rows and the number of rows that the server examined.
+func (w *fixture) queryKeys(t *move.Table, query string) (out []move.Key, touched int) {
+	w.run(w.source, "FLUSH LOCAL STATUS")
 	for _, row := range w.query(query) {
-		out = append(out, t.PlaceOf(client.Raw(row)))
+		out = append(out, t.KeyOf(client.Raw(row)))
 	}
 	for _, row := range w.query("SHOW SESSION STATUS WHERE Variable_name IN ('Handler_read_next', 'Handler_read_prev', 'Handler_read_rnd_next')") {
 		n, err := strconv.Atoi(row[1].String())
@@ -132,8 +131,8 @@ func (w *twins) places(t *move.Table, query string) (out []move.Place, touched i
 	return out, touched
 }
 
-func (w *twins) query(sql string) [][]client.Value {
-	_, rows, err := w.here.QueryAll(w.t.Context(), sql)
+func (w *fixture) query(sql string) [][]client.Value {
+	_, rows, err := w.source.QueryAll(w.t.Context(), sql)
 	if err != nil {
 		w.t.Fatalf("%.300s: %v", sql, err)
 	}

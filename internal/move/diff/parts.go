@@ -11,145 +11,143 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// sparse is how many keys may fit into a part for each of its rows if the end of the next one is to be counted off, and not looked for. It bounds by how much that part may be too large.
-const sparse = 8
+// maxKeySpread is the largest number of possible keys per row at which the next chunk boundary is computed instead of queried. It bounds the factor by which that chunk can be too large.
+const maxKeySpread = 8
 
-// mostUntold is how many parts may be cut off and not yet told of: others go on while one takes long.
-const mostUntold = 64
+// maxUnreportedChunks limits the chunks that are planned but not yet reported. Up to this limit, other pairs continue while one chunk is slow.
+const maxUnreportedChunks = 64
 
-// Compare compares a table, from behind a place on, and tells of each part, in their order and of one at a time. Others are pairs of the same sides with sessions of their own, which compare
-// further parts meanwhile. It ends with the table, with the first error, or with that of tell.
-func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Place, tell func(Progress) error, others ...*Pair) error {
-	w := &walk{table: t, size: &p.size, after: after, tell: tell, untold: make(chan struct{}, mostUntold), waiting: map[int]Progress{}}
-	work, ctx := errgroup.WithContext(ctx)
+// Compare compares the rows of a table that follow the key after. It calls report for each chunk, serially and in key order. others are pairs with their own sessions on the same servers, which compare further chunks concurrently. Compare stops at the first error, including one from report.
+func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Key, report func(Progress) error, others ...*Pair) error {
+	sc := &scan{table: t, sizer: &p.sizer, after: after, report: report, slots: make(chan struct{}, maxUnreportedChunks), waiting: map[int]Progress{}}
+	g, ctx := errgroup.WithContext(ctx)
 	for _, pair := range append([]*Pair{p}, others...) {
-		work.Go(func() error { return w.run(ctx, pair) })
+		g.Go(func() error { return sc.run(ctx, pair) })
 	}
-	return work.Wait()
+	return g.Wait()
 }
 
-// walk cuts a table into parts for some pairs.
-type walk struct {
-	table *move.Table
-	tell  func(Progress) error
-	// untold has something for each part that is not told of yet.
-	untold chan struct{}
+// scan divides a table into chunks for one or more pairs.
+type scan struct {
+	table  *move.Table
+	report func(Progress) error
+	// slots is a semaphore with one token per unreported chunk.
+	slots chan struct{}
 
-	mu   sync.Mutex
-	size *size
-	// after is where the next part begins, unless it is over; cut counts the parts, and told those that were told of.
-	after     move.Place
-	over      bool
-	cut, told int
-	// spread is how many keys fitted into the last part for each row; 0 if that is not known, or sparse.
+	mu    sync.Mutex
+	sizer *chunkSizer
+	// after is where the next chunk starts, unless finished is true. planned and reported count chunks.
+	after             move.Key
+	finished          bool
+	planned, reported int
+	// spread is the number of possible keys per row in the last chunk. It is 0 if unknown or above maxKeySpread.
 	spread float64
-	// waiting are parts that were done before earlier ones, by their numbers.
+	// waiting holds the results that finished out of order, by chunk number.
 	waiting map[int]Progress
 }
 
-// part is a range that is to have so many rows.
-type part struct {
+// chunk is a key range with its sequence number and planned row count.
+type chunk struct {
 	move.Range
 	number, rows int
 }
 
-// run compares one part after the other by a pair.
-func (w *walk) run(ctx context.Context, p *Pair) error {
+// run compares chunks on one pair until none remain.
+func (sc *scan) run(ctx context.Context, p *Pair) error {
 	for {
 		select {
-		case w.untold <- struct{}{}:
+		case sc.slots <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		next, ok, err := w.next(ctx, p.Source)
+		next, ok, err := sc.next(ctx, p.Source)
 		if err != nil {
-			return fmt.Errorf("find the next part of %s: %w", w.table, err)
+			return fmt.Errorf("find the next chunk of %s: %w", sc.table, err)
 		}
 		if !ok {
-			<-w.untold
+			<-sc.slots
 			return nil
 		}
-		found, err := p.compare(ctx, w.table, next, func(l look) { w.learn(next, l) })
+		result, err := p.compareChunk(ctx, sc.table, next, func(l sample) { sc.observe(next, l) })
 		if err != nil {
-			return fmt.Errorf("compare %s: %w", w.table, err)
+			return fmt.Errorf("compare %s: %w", sc.table, err)
 		}
-		found.At, found.Differences = next.Upto, p.astray(w.table, found.Differences)
-		if err := w.done(next.number, found); err != nil {
+		result.LastKey, result.Differences = next.Upto, p.appendMisplaced(sc.table, result.Differences)
+		if err := sc.done(next.number, result); err != nil {
 			return err
 		}
 	}
 }
 
-// next cuts the next part off; false if there is none.
-func (w *walk) next(ctx context.Context, side []Session) (next part, ok bool, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.over {
+// next plans the next chunk. ok is false at the end of the table.
+func (sc *scan) next(ctx context.Context, side []Session) (next chunk, ok bool, err error) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if sc.finished {
 		return next, false, nil
 	}
-	next = part{Range: move.Range{After: w.after}, number: w.cut, rows: w.size.next()}
-	if w.cut > 0 && !w.table.Seekable() { // a small part takes as long as a large one
-		next.rows = slowPart
+	next = chunk{Range: move.Range{After: sc.after}, number: sc.planned, rows: sc.sizer.next()}
+	if sc.planned > 0 && !sc.table.Seekable() { // a small chunk takes as long as a large one
+		next.rows = unseekableChunkRows
 	}
-	if next.Upto, err = w.end(ctx, side, next.rows); err != nil {
+	if next.Upto, err = sc.chunkEnd(ctx, side, next.rows); err != nil {
 		return next, false, err
 	}
-	w.after, w.over, w.cut = next.Upto, next.Upto == nil, w.cut+1
+	sc.after, sc.finished, sc.planned = next.Upto, next.Upto == nil, sc.planned+1
 	return next, true, nil
 }
 
-// end is where a part of about n rows ends, nil at the end of the table. Numbers that lie close together are counted off. Of other keys nobody but a server knows the order, so the first one
-// that has enough rows left says it. Others may have far more up to there, all rows of a tenant for example: then the part ends sooner.
-func (w *walk) end(ctx context.Context, side []Session, n int) (move.Place, error) {
-	t := w.table
-	if !t.Walkable() {
+// chunkEnd returns the last key of a chunk of about n rows, or nil at the end of the table. For dense integer keys it computes the boundary. Only a server can order other keys, so it queries the first server that has enough rows left. It shortens the chunk if another server has far more rows in that range, such as all rows of one tenant.
+func (sc *scan) chunkEnd(ctx context.Context, side []Session, n int) (move.Key, error) {
+	t := sc.table
+	if !t.HasKey() {
 		return nil, nil
 	}
-	if w.spread > 0 {
-		if end, ok := t.Ahead(w.after, max(1, min(mostRead/len(side), int(w.spread*float64(n))))); ok { // each server may have each number
+	if sc.spread > 0 {
+		if end, ok := t.AdvanceKey(sc.after, max(1, min(maxRowsComparedSingly/len(side), int(sc.spread*float64(n))))); ok { // every server may hold every key
 			return end, nil
 		}
 	}
-	r, most := move.Range{After: w.after}, max(1, n/len(side))
+	r, limit := move.Range{After: sc.after}, max(1, n/len(side))
 	for _, s := range side {
-		_, next, err := s.QueryAll(ctx, t.Nth(r, most))
+		_, next, err := s.QueryAll(ctx, t.NthKeySQL(r, limit))
 		if err != nil {
 			return nil, err
 		}
 		if len(next) > 0 {
-			r.Upto, most = t.PlaceOf(client.Raw(next[0])), min(n, mostRead/len(side))
+			r.Upto, limit = t.KeyOf(client.Raw(next[0])), min(n, maxRowsComparedSingly/len(side))
 		}
 	}
 	return r.Upto, nil
 }
 
-// learn notes the first look at a part.
-func (w *walk) learn(p part, l look) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.size.learn(p.rows, l)
-	w.spread = 0
-	if width, ok := w.table.Width(p.Range); ok && width <= sparse*l.rows {
-		w.spread = float64(width) / float64(l.rows)
+// observe updates the chunk size and key spread from the first checksum of a chunk.
+func (sc *scan) observe(p chunk, l sample) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.sizer.observe(p.rows, l)
+	sc.spread = 0
+	if width, ok := sc.table.Width(p.Range); ok && width <= maxKeySpread*l.rows {
+		sc.spread = float64(width) / float64(l.rows)
 	}
 }
 
-// done tells of a part once those before it are told of, and of those that have waited for it.
-func (w *walk) done(number int, found Progress) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.waiting[number] = found
+// done stores the result of a chunk and reports all results that are now in order.
+func (sc *scan) done(number int, result Progress) error {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	sc.waiting[number] = result
 	for {
-		found, ok := w.waiting[w.told]
+		result, ok := sc.waiting[sc.reported]
 		if !ok {
 			return nil
 		}
-		delete(w.waiting, w.told)
-		if err := w.tell(found); err != nil { // no later part is told of, since this one is not counted
-			w.over = true
+		delete(sc.waiting, sc.reported)
+		if err := sc.report(result); err != nil { // the count is not advanced, so no later chunk is reported
+			sc.finished = true
 			return err
 		}
-		w.told++
-		<-w.untold
+		sc.reported++
+		<-sc.slots
 	}
 }

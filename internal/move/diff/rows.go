@@ -10,94 +10,93 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// mostWatched is how many rows are watched between two looks, watchEvery how often they are read then, and mostWatch for how long: 500,000 digests at most.
-const mostWatched, watchEvery, mostWatch = 100, time.Millisecond, 5 * time.Second
+// Between two passes, up to maxWatchedRows rows are read every watchInterval for at most maxWatchDuration. That is at most 500,000 digests.
+const maxWatchedRows, watchInterval, maxWatchDuration = 100, time.Millisecond, 5 * time.Second
 
-// content are the digests of rows by their places; what is absent is "".
-type content map[string]string
+// rowDigests maps row keys to digests. A missing row has the digest "".
+type rowDigests map[string]string
 
-// suspect is a row that the copy has not had as the source had, at any look so far.
+// suspect is a row that has not matched in any pass so far.
 type suspect struct {
-	// proven is how often in a row it stood still on the source meanwhile, and what is how it differed then.
-	proven int
-	what   What
+	// confirmations counts the consecutive passes in which the row was unchanged on the source. kind is how it differed in the last one.
+	confirmations int
+	kind          Kind
 }
 
-// inquiry compares the rows of a part one by one.
-type inquiry struct {
+// rowComparison compares the rows of a chunk individually.
+type rowComparison struct {
 	*Pair
 	table    *move.Table
-	places   map[string]move.Place
+	keys     map[string]move.Key
 	suspects map[string]suspect
-	// lag is how long the copy has taken last to catch up.
+	// lag is how long the target last took to catch up.
 	lag time.Duration
 }
 
-// rows compares the rows of a part, until each was right once or is proven wrong.
-func (p *Pair) rows(ctx context.Context, t *move.Table, r move.Range) (out Progress, err error) {
-	q := &inquiry{Pair: p, table: t, places: map[string]move.Place{}, suspects: map[string]suspect{}}
-	for n := 0; n < looks && (n == 0 || q.open()); n++ {
+// compareRows compares the rows of a chunk until each has matched once or is confirmed to differ.
+func (p *Pair) compareRows(ctx context.Context, t *move.Table, r move.Range) (out Progress, err error) {
+	q := &rowComparison{Pair: p, table: t, keys: map[string]move.Key{}, suspects: map[string]suspect{}}
+	for n := 0; n < maxPasses && (n == 0 || q.hasUndecided()); n++ {
 		if n > 0 {
 			if err := pause(ctx); err != nil {
 				return Progress{}, err
 			}
 		}
-		if out.Rows, err = q.look(ctx, r, n == 0); err != nil {
+		if out.Rows, err = q.runPass(ctx, r, n == 0); err != nil {
 			return Progress{}, err
 		}
-		if err := q.watch(ctx); err != nil {
+		if err := q.watchHotRows(ctx); err != nil {
 			return Progress{}, err
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(q.suspects)) {
-		if s := q.suspects[key]; s.proven < proofs {
-			out.Restless++
-			out.Unsure = append(out.Unsure, Difference{Table: t, Row: q.places[key]})
+		if s := q.suspects[key]; s.confirmations < requiredConfirmations {
+			out.Unverified++
+			out.UnverifiedRows = append(out.UnverifiedRows, Difference{Table: t, Row: q.keys[key]})
 		} else {
-			out.Differences = append(out.Differences, Difference{Table: t, Row: q.places[key], What: s.what})
+			out.Differences = append(out.Differences, Difference{Table: t, Row: q.keys[key], Kind: s.kind})
 		}
 	}
 	return out, nil
 }
 
-// open says that a row is neither right nor wrong yet.
-func (q *inquiry) open() bool {
+// hasUndecided reports whether any suspect is still unconfirmed.
+func (q *rowComparison) hasUndecided() bool {
 	for _, s := range q.suspects {
-		if s.proven < proofs {
+		if s.confirmations < requiredConfirmations {
 			return true
 		}
 	}
 	return false
 }
 
-// look reads all rows, and returns how many the source has. That is read before and after the copy: a row that is the same both times was so all the while, and the copy
-// must have it, since it has all that the source had at first. A row that changed back in between can deceive once, but hardly again.
-func (q *inquiry) look(ctx context.Context, r move.Range, first bool) (rows uint64, err error) {
-	before, err := q.read(ctx, q.Source, q.table.Rows(r))
+// runPass reads all rows and returns the source's row count. It reads the source before and after the target. If a row is the same in both reads, the caught-up target must match it. A row that changed and changed back can cause one false result, but is unlikely to do so twice.
+func (q *rowComparison) runPass(ctx context.Context, r move.Range, first bool) (rows uint64, err error) {
+	before, err := q.read(ctx, q.Source, q.table.RowDigestsSQL(r))
 	if err != nil {
 		return 0, err
 	}
-	began := time.Now()
-	if err := q.Settle(ctx); err != nil {
+	start := time.Now()
+	if err := q.WaitCaughtUp(ctx); err != nil {
 		return 0, err
 	}
-	q.lag = time.Since(began)
-	there, err := q.read(ctx, q.Copy, q.there(q.table).Rows(r))
+	q.lag = time.Since(start)
+	target, err := q.read(ctx, q.Target, q.targetTable(q.table).RowDigestsSQL(r))
 	if err != nil {
-		return 0, ofCopy(err)
+		return 0, targetError(err)
 	}
-	after, err := q.read(ctx, q.Source, q.table.Rows(r))
+	after, err := q.read(ctx, q.Source, q.table.RowDigestsSQL(r))
 	if err != nil {
 		return 0, err
 	}
-	for key := range q.places {
-		a, b, c := before[key], there[key], after[key]
+	for key := range q.keys {
+		a, b, c := before[key], target[key], after[key]
 		switch s, suspected := q.suspects[key]; {
 		case b == a || b == c:
 			delete(q.suspects, key)
-		case !first && !suspected: // it was right at an earlier look, or is new: its part is compared as it was found
+		case !first && !suspected: // matched in an earlier pass, or inserted since the first
 		case a == c:
-			q.suspects[key] = suspect{proven: s.proven + 1, what: whatOf(a, b)}
+			q.suspects[key] = suspect{confirmations: s.confirmations + 1, kind: kindOf(a, b)}
 		default:
 			q.suspects[key] = suspect{}
 		}
@@ -105,33 +104,32 @@ func (q *inquiry) look(ctx context.Context, r move.Range, first bool) (rows uint
 	return uint64(len(after)), nil
 }
 
-// watch clears suspects that change faster than their part is read, such as counters. They alone are read, over and over and for longer than the copy lags: a row is right once the copy
-// shows what the source has shown meanwhile. That both lack it shows nothing: it may be on its way from one server of the source to another.
-func (q *inquiry) watch(ctx context.Context) error {
-	shown := map[string]map[string]bool{}
+// watchHotRows clears suspects that change faster than their chunk can be read, such as counters. It polls only those rows, for longer than the target's lag. A row is correct once the target shows a version that the source showed during that time. Absence on both sides proves nothing, because the row may be moving between source shards.
+func (q *rowComparison) watchHotRows(ctx context.Context) error {
+	seen := map[string]map[string]bool{}
 	for key, s := range q.suspects {
-		if s.proven == 0 && len(shown) < mostWatched {
-			shown[key] = map[string]bool{}
+		if s.confirmations == 0 && len(seen) < maxWatchedRows {
+			seen[key] = map[string]bool{}
 		}
 	}
-	tick := time.NewTicker(watchEvery)
+	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
-	for end := time.Now().Add(min(mostWatch, lookEvery+2*q.lag)); len(shown) > 0 && time.Now().Before(end); {
-		at := make([]move.Place, 0, len(shown))
-		for key := range shown {
-			at = append(at, q.places[key])
+	for end := time.Now().Add(min(maxWatchDuration, recheckDelay+2*q.lag)); len(seen) > 0 && time.Now().Before(end); {
+		at := make([]move.Key, 0, len(seen))
+		for key := range seen {
+			at = append(at, q.keys[key])
 		}
-		here, err := q.read(ctx, q.Source, q.table.RowsAt(at...))
+		source, err := q.read(ctx, q.Source, q.table.RowDigestsAtSQL(at...))
 		if err != nil {
 			return err
 		}
-		there, err := q.read(ctx, q.Copy, q.there(q.table).RowsAt(at...))
+		target, err := q.read(ctx, q.Target, q.targetTable(q.table).RowDigestsAtSQL(at...))
 		if err != nil {
-			return ofCopy(err)
+			return targetError(err)
 		}
-		for key, states := range shown {
-			if states[here[key]] = true; states[there[key]] && there[key] != "" {
-				delete(shown, key)
+		for key, states := range seen {
+			if states[source[key]] = true; states[target[key]] && target[key] != "" {
+				delete(seen, key)
 				delete(q.suspects, key)
 			}
 		}
@@ -144,32 +142,32 @@ func (q *inquiry) watch(ctx context.Context) error {
 	return nil
 }
 
-// read asks each server of a side for places and digests, as move.Table.Rows has them.
-func (q *inquiry) read(ctx context.Context, side []Session, query string) (content, error) {
-	out := content{}
+// read runs a query for keys and digests (see move.Table.RowDigestsSQL) on every server of one side.
+func (q *rowComparison) read(ctx context.Context, side []Session, query string) (rowDigests, error) {
+	out := rowDigests{}
 	for _, s := range side {
 		_, rows, err := s.QueryAll(ctx, query)
 		if err != nil {
 			return nil, err
 		}
 		for _, row := range rows {
-			at := q.table.PlaceOf(client.Raw(row))
+			at := q.table.KeyOf(client.Raw(row))
 			key := at.String()
-			if _, known := q.places[key]; !known {
-				q.places[key] = at
+			if _, known := q.keys[key]; !known {
+				q.keys[key] = at
 			}
-			// The same key on two servers of a side is two rows, which no one server can have.
+			// If two servers have the same key, concatenate the digests so that no single row can match.
 			out[key] += row[len(row)-1].String()
 		}
 	}
 	return out, nil
 }
 
-func whatOf(source, there string) What {
+func kindOf(source, target string) Kind {
 	switch "" {
 	case source:
 		return Extra
-	case there:
+	case target:
 		return Missing
 	}
 	return Changed

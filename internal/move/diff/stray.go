@@ -8,9 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Strays reads by what the rows of a range are placed on one server. It returns how many rows there are, and the places of those whose keyspace ids the server's shard does not have.
-func Strays(ctx context.Context, conn Session, t *move.Table, p *move.Placement, own vindex.KeyRange, r move.Range) (n uint64, strays []move.Place, err error) {
-	rows, err := conn.Query(ctx, p.Rows(r))
+// FindMisplaced scans the sharding columns of a range on one server. It returns the row count and the keys of the rows whose keyspace IDs are outside keyRange.
+func FindMisplaced(ctx context.Context, conn Session, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, r move.Range) (n uint64, misplaced []move.Key, err error) {
+	rows, err := conn.Query(ctx, p.ValuesSQL(r))
 	if err != nil {
 		return 0, nil, err
 	}
@@ -19,31 +19,31 @@ func Strays(ctx context.Context, conn Session, t *move.Table, p *move.Placement,
 	for rows.Next() {
 		n++
 		row := rows.Values()
-		id, ok, err := p.ID(row, scratch)
+		id, ok, err := p.KeyspaceID(row, scratch)
 		if err != nil {
-			return n, strays, err
+			return n, misplaced, err
 		}
-		if !ok || !own.Contains(id) {
-			strays = append(strays, t.PlaceOf(row))
+		if !ok || !keyRange.Contains(id) {
+			misplaced = append(misplaced, t.KeyOf(row))
 		}
 	}
-	return n, strays, rows.Err()
+	return n, misplaced, rows.Err()
 }
 
-// astray adds the rows of the last part that are on the wrong server to those that differ, unless they are among them.
-func (p *Pair) astray(t *move.Table, differ []Difference) []Difference {
-	if len(p.strays) == 0 {
-		return differ
+// appendMisplaced appends the misplaced rows of the last chunk to diffs, unless they are already listed.
+func (p *Pair) appendMisplaced(t *move.Table, diffs []Difference) []Difference {
+	if len(p.misplaced) == 0 {
+		return diffs
 	}
 	known := map[string]bool{}
-	for _, d := range differ {
+	for _, d := range diffs {
 		known[d.Row.String()] = true
 	}
-	for _, at := range p.strays {
+	for _, at := range p.misplaced {
 		if key := at.String(); !known[key] {
 			known[key] = true
-			differ = append(differ, Difference{Table: t, Row: at, What: Misplaced})
+			diffs = append(diffs, Difference{Table: t, Row: at, Kind: Misplaced})
 		}
 	}
-	return differ
+	return diffs
 }

@@ -15,69 +15,69 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// total is what move.Table.Sum reads, of all servers of a side.
-type total struct {
+// sideChecksum is the combined result of move.Table.ChecksumSQL on all servers of one side.
+type sideChecksum struct {
 	rows uint64
 	sum  string
 }
 
-// share is what it reads of one server, and the answer to its rider.
-type share struct {
-	rows   uint64
-	digest *big.Int
-	answer client.Value
+// serverChecksum is the result on one server, including its key range check.
+type serverChecksum struct {
+	rows       uint64
+	digest     *big.Int
+	rangeCheck client.Value
 }
 
-// fold is the fastest way for one of the pair's servers that comes to the result of all others.
+// fold returns the fastest fold for s whose result is compatible with all other servers of the pair.
 func (p *Pair) fold(s Session) move.Fold {
 	switch {
-	case has(flavor.BitwiseBytes, s):
+	case allSupport(flavor.BitwiseBytes, s):
 		return move.FoldBytes
-	case has(flavor.CRC32C, p.Source...) && has(flavor.CRC32C, p.Copy...):
+	case allSupport(flavor.CRC32C, p.Source...) && allSupport(flavor.CRC32C, p.Target...):
 		return move.FoldCRC
 	}
 	return move.FoldNumber
 }
 
-func has(c flavor.Capability, all ...Session) bool {
+func allSupport(c flavor.Capability, all ...Session) bool {
 	return !slices.ContainsFunc(all, func(s Session) bool {
-		fl, _, unknown := flavor.Detect(s.ServerVersion())
-		return unknown != nil || !fl.Has(c)
+		fl, _, err := flavor.Detect(s.ServerVersion())
+		return err != nil || !fl.Has(c)
 	})
 }
 
-func readShare(ctx context.Context, s Session, query string) (out share, err error) {
+func readChecksum(ctx context.Context, s Session, query string) (out serverChecksum, err error) {
 	_, rows, err := s.QueryAll(ctx, query)
 	if err != nil {
 		return out, err
 	}
 	if len(rows) != 1 || len(rows[0]) < 2 {
-		return out, errors.New("the answer is no sum")
+		return out, errors.New("unexpected result of the checksum query")
 	}
 	var ok bool
 	if out.digest, ok = new(big.Int).SetString(rows[0][1].String(), 10); !ok {
-		return out, fmt.Errorf("the digest %q is no number", rows[0][1])
+		return out, fmt.Errorf("checksum %q is not a number", rows[0][1])
 	}
 	if len(rows[0]) > 2 {
-		out.answer = rows[0][2]
+		out.rangeCheck = rows[0][2]
 	}
 	out.rows, err = strconv.ParseUint(rows[0][0].String(), 10, 64)
 	return out, err
 }
 
-// add adds up what n servers compute, all at the same time.
-func add(t *move.Table, n int, read func(server int) (share, error)) (out total, err error) {
-	shares := make([]share, n)
+// combineChecksums reads the checksums of n servers concurrently and combines them.
+func combineChecksums(t *move.Table, n int, read func(server int) (serverChecksum, error)) (out sideChecksum, err error) {
+	results := make([]serverChecksum, n)
 	var g errgroup.Group
-	for i := range shares {
-		g.Go(func() (err error) { shares[i], err = read(i); return err })
+	for i := range results {
+		g.Go(func() (err error) { results[i], err = read(i); return err })
 	}
 	if err := g.Wait(); err != nil {
 		return out, err
 	}
 	all := new(big.Int)
-	for _, s := range shares {
-		if out.rows += s.rows; t.Walkable() {
+	for _, s := range results {
+		if out.rows += s.rows; t.HasKey() {
 			all.Xor(all, s.digest)
 		} else {
 			all.Add(all, s.digest)
@@ -87,37 +87,39 @@ func add(t *move.Table, n int, read func(server int) (share, error)) (out total,
 	return out, nil
 }
 
-// sum is the total of a side.
-func (p *Pair) sum(ctx context.Context, side []Session, t *move.Table, r move.Range) (total, error) {
-	return add(t, len(side), func(i int) (share, error) { return readShare(ctx, side[i], t.Sum(r, p.fold(side[i]), move.Rider{})) })
+// checksum returns the checksum of one side.
+func (p *Pair) checksum(ctx context.Context, side []Session, t *move.Table, r move.Range) (sideChecksum, error) {
+	return combineChecksums(t, len(side), func(i int) (serverChecksum, error) {
+		return readChecksum(ctx, side[i], t.ChecksumSQL(r, p.fold(side[i]), move.KeyRangeCheck{}))
+	})
 }
 
-// placedSum is the total of the copy, whose strays it finds too. Rows are gone through for that a second time only where the sum does not show that there are none.
-func (p *Pair) placedSum(ctx context.Context, t *move.Table, of part) (total, error) {
-	if p.Place == nil {
-		return p.sum(ctx, p.Copy, t, of.Range)
+// targetChecksum returns the checksum of the target and records its misplaced rows. It scans the rows a second time only if the key range check is inconclusive.
+func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk) (sideChecksum, error) {
+	if p.Placement == nil {
+		return p.checksum(ctx, p.Target, t, c.Range)
 	}
-	strays, riders := make([][]move.Place, len(p.Copy)), p.Place.Riders(of.Range, of.rows, p.Ranges)
-	out, err := add(t, len(p.Copy), func(i int) (share, error) {
-		s := p.Copy[i]
-		got, err := readShare(ctx, s, t.Sum(of.Range, p.fold(s), riders[i]))
-		if err == nil && !riders[i].Placed(got.answer, got.rows) {
-			_, strays[i], err = Strays(ctx, s, t, p.Place, p.Ranges[i], of.Range)
+	misplaced, checks := make([][]move.Key, len(p.Target)), p.Placement.KeyRangeChecks(c.Range, c.rows, p.Ranges)
+	out, err := combineChecksums(t, len(p.Target), func(i int) (serverChecksum, error) {
+		s := p.Target[i]
+		got, err := readChecksum(ctx, s, t.ChecksumSQL(c.Range, p.fold(s), checks[i]))
+		if err == nil && !checks[i].Confirms(got.rangeCheck, got.rows) {
+			_, misplaced[i], err = FindMisplaced(ctx, s, t, p.Placement, p.Ranges[i], c.Range)
 		}
 		return got, err
 	})
-	p.strays = slices.Concat(strays...)
+	p.misplaced = slices.Concat(misplaced...)
 	return out, err
 }
 
-// sums reads the sums of a part, which both sides compute at the same time. What one of them fails at does not break off the other.
-func (p *Pair) sums(ctx context.Context, t *move.Table, of part) (here, there total, err error) {
+// checksums computes the checksums of a chunk on both sides concurrently. An error on one side does not cancel the other.
+func (p *Pair) checksums(ctx context.Context, t *move.Table, c chunk) (source, target sideChecksum, err error) {
 	var g errgroup.Group
-	var missing error
-	g.Go(func() (err error) { here, err = p.sum(ctx, p.Source, t, of.Range); return err })
-	g.Go(func() error { there, missing = p.placedSum(ctx, p.there(t), of); return nil })
+	var targetErr error
+	g.Go(func() (err error) { source, err = p.checksum(ctx, p.Source, t, c.Range); return err })
+	g.Go(func() error { target, targetErr = p.targetChecksum(ctx, p.targetTable(t), c); return nil })
 	if err := g.Wait(); err != nil {
-		return here, there, err
+		return source, target, err
 	}
-	return here, there, ofCopy(missing)
+	return source, target, targetError(targetErr)
 }

@@ -1,8 +1,8 @@
-// Package feed gives the transactions of a server, in order, from a position on, each once it is there to stay: a server's replication stream is ahead of
-// what the server has committed, and under semi-synchronous replication of what any replica has. Who acts on a transaction that is lost with its server
-// has one too many for ever.
+// Package tailer reads the committed transactions of a server in binlog order, starting at a GTID position.
 //
-// It opens two connections and changes nothing. It does not know what rows are for: whoever wants them says how they are kept.
+// The server sends a transaction to binlog readers before it commits and, under semi-sync, before any replica has acknowledged it. A consumer that applied such a transaction would diverge permanently if a failover lost it. The tailer therefore delivers a transaction only after it is visible on the server.
+//
+// A tailer uses two connections and changes nothing. The caller supplies the function that decodes rows.
 package feed
 
 import (
@@ -22,292 +22,290 @@ import (
 )
 
 const (
-	// lookEvery is the pause between two looks at what the server has committed, while somebody waits for it. A look takes 0.1 ms on MySQL, 1 ms on MariaDB.
-	lookEvery = 5 * time.Millisecond
-	// heartbeat is how soon the server says that there is nothing more, which More waits for.
-	heartbeat = 10 * time.Millisecond
-	// defaultAhead is how much of the stream is kept in memory, in bytes.
-	defaultAhead = 32 << 20
-	// mostSavepoints is how many savepoints are remembered behind a part of a transaction, which takes up to 10 MB: servers do not log which were released.
-	mostSavepoints = 100_000
+	// commitPollInterval is how often the committed position is polled while a caller is waiting. One poll takes 0.1 ms on MySQL and 1 ms on MariaDB.
+	commitPollInterval = 5 * time.Millisecond
+	// heartbeatInterval is how soon an idle server signals the end of its binlog. More waits for this signal.
+	heartbeatInterval = 10 * time.Millisecond
+	// defaultReadAhead is the default for Config.ReadAhead, in bytes.
+	defaultReadAhead = 32 << 20
+	// maxSavepoints limits the savepoints carried into the next part of a transaction to about 10 MB. Servers do not log RELEASE SAVEPOINT.
+	maxSavepoints = 100_000
 )
 
-// ErrRolledBack says that the stream has a transaction that was rolled back to a savepoint which it does not have.
-var ErrRolledBack = errors.New("the stream has changes that were rolled back to an unknown savepoint, which can't be followed")
+// ErrUnknownSavepoint indicates that a transaction in the binlog rolls back to a savepoint that the tailer has no record of.
+var ErrUnknownSavepoint = errors.New("cannot replicate a transaction that rolls back to an unknown savepoint")
 
-// Undone is what a transaction took back: those of its events with rows from one on, up to another and without it, as they are counted from 0.
-type Undone struct {
+// RolledBackRange identifies the row events [From, To) that a transaction rolled back. Events are counted from 0.
+type RolledBackRange struct {
 	ID       ID
 	From, To int
 }
 
-// UndoneError says that a transaction took something back that was handed on in parts. A feed with that in Config.Undone leaves it out.
-type UndoneError struct{ Undone []Undone }
+// RollbackError indicates that a large transaction rolled back events that were already delivered. Reopen the tailer with Ranges in Config.RolledBack to skip them.
+type RollbackError struct{ Ranges []RolledBackRange }
 
-func (*UndoneError) Error() string {
-	return "the stream has a large transaction that was rolled back, or to a savepoint; what was undone is left out when the stream is read again"
+func (*RollbackError) Error() string {
+	return "a large transaction in the binlog was fully or partly rolled back; the stream skips those changes when it restarts"
 }
 
 // Txn is a committed transaction, or a part of one.
 type Txn[T any] struct {
 	ID ID
-	// More says that the transaction goes on with the next one that comes, which has the same ID.
+	// More is true if the transaction continues in the next Txn, which has the same ID.
 	More bool
-	// Time is when it was committed, by the clock of the server that did.
+	// Time is the commit time, by the clock of the originating server.
 	Time time.Time
-	// Rows is what Config.Keep has made of its changed rows; the zero value if nothing was kept.
+	// Rows is the result of Config.Decode, or the zero value if it kept no rows.
 	Rows T
-	// Statements are changes of definitions, and whatever else is logged as text.
+	// Statements holds DDL and any other statements that are logged as text.
 	Statements []Statement
-	// Undecided is Config.Undecided for a feed that goes on behind it.
-	Undecided Undecided
-	// Size is about how much memory it takes, in bytes: its events as they came, and what Config.Keep says.
+	// PendingXA is the Config.PendingXA with which to resume after this transaction.
+	PendingXA PendingXA
+	// Size estimates the memory used, in bytes: the raw events plus the sizes that Config.Decode reported.
 	Size       int
 	savepoints []savepoint[T]
-	// end is behind it in the server's files.
-	end event.Mark
-	// open says that a COMMIT ends it, and not the first statement.
+	// end is the binlog file position after the transaction.
+	end event.Coordinates
+	// open is true if the transaction ends with a COMMIT and not with its first statement.
 	open bool
-	// cut says that parts before this one were handed on.
-	cut bool
-	// events counts those with rows, in all parts. undone are those that are left out, and again says that some of them were handed on.
-	events int
-	undone []Undone
-	again  bool
-	// matters says why its end does, if rows or statements were kept in any part. name is that of an XA transaction, as Undecided has it; prepared says that it is known to end with XA PREPARE.
-	matters, name string
-	prepared      bool
+	// continued is true if earlier parts were already delivered.
+	continued bool
+	// events counts the row events in all parts. rolledBack lists the events to skip. needsReread is true if some of them were already delivered.
+	events      int
+	rolledBack  []RolledBackRange
+	needsReread bool
+	// relevance explains why the outcome of the transaction matters. It is set if any part kept rows or statements. xid is the digest of the XID, as stored in PendingXA. prepared is true if the transaction is known to end with XA PREPARE.
+	relevance, xid string
+	prepared       bool
 }
 
-// savepoint is what a transaction had when it was set.
+// savepoint is the state of a transaction at a SAVEPOINT statement.
 type savepoint[T any] struct {
 	name       string
 	rows       T
 	statements int
-	// events is that of the transaction. cut says that a part with later ones was handed on.
-	events int
-	cut    bool
+	// events is the transaction's event count at the savepoint. delivered is true if a part with later events was delivered.
+	events    int
+	delivered bool
 }
 
 // Statement is a statement, and the default database of its session.
 type Statement struct {
 	Database, Text string
-	// Session is what else the server has logged with it, without Database and Text.
+	// Session holds the session settings logged with the statement. Its Database and Text are cleared.
 	Session event.Query
 }
 
-// Config says what a feed reads.
+// Config configures a Tailer.
 type Config[T any] struct {
 	// Dial opens a connection to the server, as a user who may read its binary log.
 	Dial func(ctx context.Context) (*client.Conn, error)
-	// From is what the reader has already; it must be known.
+	// From is the position that the caller has already processed. It must be known.
 	From gtid.Position
-	// Undecided is that of the last transaction before From. Without it the commit of an XA transaction that was prepared before ends the feed.
-	Undecided Undecided
-	// ServerID must be nobody else's; see dump.Config.
+	// PendingXA is the Txn.PendingXA of the last transaction in From. Without it, the commit of an XA transaction prepared before From stops the tailer.
+	PendingXA PendingXA
+	// ServerID must be unique among the readers of the server. See dump.Config.
 	ServerID uint32
-	// Hub is that of the server, made by NewHub; nil if the feed is to share nothing with others.
+	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on its own.
 	Hub *dump.Hub
-	// Keep adds changed rows to what is kept of their transaction, and says how many bytes of memory these take: 0 only if it has added none. The event is valid only until it returns. What it was given must stay
-	// as it is: where a transaction goes back to a savepoint, what was kept until then is used again. Appending to a slice does that.
-	Keep func(kept T, rows *event.Rows) (all T, size int, err error)
-	// Ahead bounds the memory for what is not taken yet, in bytes as Txn.Size has them; 32 MB if zero. A transaction that is larger comes in parts of about that size.
-	Ahead int
-	// Undone is left out, see UndoneError. It must come from the log of the same server.
-	Undone []Undone
+	// Decode adds the rows of an event to the decoded rows of its transaction. It returns the memory added, which must be 0 only if it added no rows. The event is valid only during the call. Decode must leave its first argument intact, because a rollback to a savepoint restores an earlier value. Appending to a slice is safe.
+	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
+	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means 32 MB. A larger transaction is delivered in parts of about this size.
+	ReadAhead int
+	// RolledBack lists the events to skip (see RollbackError). The ranges must come from the binlog of the same server.
+	RolledBack []RolledBackRange
 }
 
-// Feed is an open feed, for one goroutine at a time.
-type Feed[T any] struct {
-	cfg    Config[T]
-	cancel context.CancelFunc
-	done   sync.WaitGroup
-	watch  *client.Conn
-	// seen is what the server had committed at the last look: on MySQL its position, on MariaDB a place in its log.
-	seen     gtid.Position
-	seenMark event.Mark
+// Tailer reads committed transactions. It is not safe for concurrent use.
+type Tailer[T any] struct {
+	cfg      Config[T]
+	cancel   context.CancelFunc
+	done     sync.WaitGroup
+	pollConn *client.Conn
+	// committed (MySQL) and committedMark (MariaDB) hold the server's committed position at the last poll.
+	committed     gtid.Position
+	committedMark event.Coordinates
 
-	mu      sync.Mutex
-	changed *sync.Cond
-	queue   []Txn[T]
-	held    int
-	// read is up to where the stream was read, with all transactions before it in the queue, or taken.
-	read  event.Mark
-	woken bool
-	err   error
+	mu          sync.Mutex
+	changed     *sync.Cond
+	queue       []Txn[T]
+	queuedBytes int
+	// readMark is the position up to which the binlog was read. All earlier transactions are queued or delivered.
+	readMark event.Coordinates
+	woken    bool
+	err      error
 }
 
-// NewHub makes what all feeds of a server share, so that it sends its log once. The arguments are those of dump.HubConfig.
+// NewHub creates a reader that all tailers of a server can share, so that the server sends its binlog once. See dump.HubConfig for the arguments.
 func NewHub(dial func(context.Context) (*client.Conn, error), serverID func() uint32) *dump.Hub {
-	return dump.NewHub(dump.HubConfig{Dial: dial, ServerID: serverID, Heartbeat: heartbeat})
+	return dump.NewHub(dump.HubConfig{Dial: dial, ServerID: serverID, Heartbeat: heartbeatInterval})
 }
 
-// Open opens a feed, which must be closed.
-func Open[T any](ctx context.Context, cfg Config[T]) (*Feed[T], error) {
-	if cfg.Ahead == 0 {
-		cfg.Ahead = defaultAhead
+// Open starts a Tailer. The caller must close it.
+func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
+	if cfg.ReadAhead == 0 {
+		cfg.ReadAhead = defaultReadAhead
 	}
-	watch, err := cfg.Dial(ctx)
+	pollConn, err := cfg.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
 	conn, err := cfg.Dial(ctx)
 	if err != nil {
-		watch.Close()
+		pollConn.Close()
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeat, Hub: cfg.Hub})
+	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeatInterval, Hub: cfg.Hub})
 	if err != nil {
 		cancel()
-		watch.Close()
+		pollConn.Close()
 		return nil, err
 	}
-	f := &Feed[T]{cfg: cfg, cancel: cancel, watch: watch}
-	f.changed = sync.NewCond(&f.mu)
-	f.done.Go(func() {
+	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn}
+	tl.changed = sync.NewCond(&tl.mu)
+	tl.done.Go(func() {
 		defer stream.Close()
-		f.fail(f.run(stream))
+		tl.fail(tl.run(stream))
 	})
-	f.done.Go(func() {
+	tl.done.Go(func() {
 		<-ctx.Done()
-		f.fail(ctx.Err())
+		tl.fail(ctx.Err())
 	})
-	return f, nil
+	return tl, nil
 }
 
-// Close ends the feed.
-func (f *Feed[T]) Close() {
-	f.cancel()
-	f.done.Wait()
-	f.watch.Close()
+// Close stops the tailer and closes its connections.
+func (tl *Tailer[T]) Close() {
+	tl.cancel()
+	tl.done.Wait()
+	tl.pollConn.Close()
 }
 
-func (f *Feed[T]) fail(err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.err == nil {
-		f.err = err
+func (tl *Tailer[T]) fail(err error) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	if tl.err == nil {
+		tl.err = err
 	}
-	f.changed.Broadcast()
+	tl.changed.Broadcast()
 }
 
-// Wake lets the present call of Next, or the next one, return without a transaction if there is none.
-func (f *Feed[T]) Wake() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.woken = true
-	f.changed.Broadcast()
+// Wake causes the current or next call of Next to return even if no transaction is available.
+func (tl *Tailer[T]) Wake() {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	tl.woken = true
+	tl.changed.Broadcast()
 }
 
-// Next waits for the next transactions and returns those that are there to stay, at least one unless it was woken. After an error the feed can only be closed; errors wrap
-// those of package dump, ErrPrepared, Keep's, or the context's.
-func (f *Feed[T]) Next(ctx context.Context) ([]Txn[T], error) {
-	stop := context.AfterFunc(ctx, func() { f.fail(ctx.Err()) })
+// Next waits for committed transactions and returns at least one, unless Wake was called. After an error the tailer can only be closed. The error wraps ErrPrepared or an error from package dump, Config.Decode or ctx.
+func (tl *Tailer[T]) Next(ctx context.Context) ([]Txn[T], error) {
+	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
 	defer stop()
 	for {
-		if some, err := f.waitForOne(); err != nil || !some {
+		if ready, err := tl.waitForOne(); err != nil || !ready {
 			return nil, err
 		}
-		if out := f.take(); len(out) > 0 {
+		if out := tl.takeCommitted(); len(out) > 0 {
 			return out, nil
 		}
-		if err := f.look(ctx); err != nil {
-			return nil, fmt.Errorf("ask what the server has committed: %w", err)
+		if err := tl.pollCommitted(ctx); err != nil {
+			return nil, fmt.Errorf("read committed position: %w", err)
 		}
-		if out := f.take(); len(out) > 0 {
+		if out := tl.takeCommitted(); len(out) > 0 {
 			return out, nil
 		}
 		select {
-		case <-time.After(lookEvery):
+		case <-time.After(commitPollInterval):
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// End asks where the server's binary log ends now. Whatever can be read on the server is before it.
-func (f *Feed[T]) End(ctx context.Context) (event.Mark, error) {
-	return dump.End(ctx, f.watch)
+// End returns the current end of the server's binlog. All visible transactions precede it.
+func (tl *Tailer[T]) End(ctx context.Context) (event.Coordinates, error) {
+	return dump.End(ctx, tl.pollConn)
 }
 
-// More says whether there are transactions up to a place that were not taken, once that is known. For errors see Next.
-func (f *Feed[T]) More(ctx context.Context, end event.Mark) (bool, error) {
-	stop := context.AfterFunc(ctx, func() { f.fail(ctx.Err()) })
+// More reports whether there are undelivered transactions up to end. It blocks until that is known. See Next for errors.
+func (tl *Tailer[T]) More(ctx context.Context, end event.Coordinates) (bool, error) {
+	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
 	defer stop()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for f.read.Before(end) && len(f.queue) == 0 && f.err == nil {
-		f.changed.Wait()
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for tl.readMark.Before(end) && len(tl.queue) == 0 && tl.err == nil {
+		tl.changed.Wait()
 	}
-	if len(f.queue) > 0 { // what was read before a failure comes first
-		return !end.Before(f.queue[0].end), nil
+	if len(tl.queue) > 0 { // deliver queued transactions before an error
+		return !end.Before(tl.queue[0].end), nil
 	}
-	return false, f.err
+	return false, tl.err
 }
 
-// waitForOne waits until something was read; false if it was woken before.
-func (f *Feed[T]) waitForOne() (bool, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for len(f.queue) == 0 && f.err == nil && !f.woken {
-		f.changed.Wait()
+// waitForOne waits until the queue is not empty. It returns false if Wake was called first.
+func (tl *Tailer[T]) waitForOne() (bool, error) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for len(tl.queue) == 0 && tl.err == nil && !tl.woken {
+		tl.changed.Wait()
 	}
-	if len(f.queue) > 0 {
+	if len(tl.queue) > 0 {
 		return true, nil
 	}
-	f.woken = false
-	return false, f.err
+	tl.woken = false
+	return false, tl.err
 }
 
-// take takes the transactions that were committed at the last look, up to the first part of one that comes in parts: what is before that need not wait for its end.
-func (f *Feed[T]) take() []Txn[T] {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// takeCommitted dequeues the transactions that were committed at the last poll. It stops before the first part of a large transaction, so that the caller can commit the earlier ones without waiting for its end.
+func (tl *Tailer[T]) takeCommitted() []Txn[T] {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
 	n := 0
-	for n < len(f.queue) && f.stays(&f.queue[n]) && (n == 0 || f.queue[n].cut || !f.queue[n].More) {
-		f.held -= f.queue[n].Size
+	for n < len(tl.queue) && tl.isCommitted(&tl.queue[n]) && (n == 0 || tl.queue[n].continued || !tl.queue[n].More) {
+		tl.queuedBytes -= tl.queue[n].Size
 		n++
 	}
-	out := slices.Clone(f.queue[:n])
-	clear(f.queue[:n]) // the rest of the queue keeps it in memory
-	f.queue = f.queue[n:]
+	out := slices.Clone(tl.queue[:n])
+	clear(tl.queue[:n]) // the backing array would keep them alive
+	tl.queue = tl.queue[n:]
 	if n > 0 {
-		f.changed.Broadcast()
+		tl.changed.Broadcast()
 	}
 	return out
 }
 
-func (f *Feed[T]) stays(t *Txn[T]) bool {
+func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
 	if t.ID.Number == 0 {
-		return !f.seenMark.Before(t.end)
+		return !tl.committedMark.Before(t.end)
 	}
-	return t.ID.In(f.seen)
+	return t.ID.In(tl.committed)
 }
 
-// look asks the server what is committed: what others can read. MariaDB's own position has transactions that nobody can read yet; that of a snapshot has not.
-func (f *Feed[T]) look(ctx context.Context) error {
-	if !f.watch.IsMariaDB() {
-		_, rows, err := f.watch.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
+// pollCommitted reads the position up to which transactions are visible to other sessions. MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot position there.
+func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
+	if !tl.pollConn.IsMariaDB() {
+		_, rows, err := tl.pollConn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
 		if err != nil {
 			return err
 		}
-		f.seen, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
+		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
 		return err
 	}
-	at, err := snapshot(ctx, f.watch)
-	f.seenMark = at
+	at, err := snapshotMark(ctx, tl.pollConn)
+	tl.committedMark = at
 	return err
 }
 
-// snapshot reads the place in MariaDB's binary log up to which everybody can read what is in it.
-func snapshot(ctx context.Context, conn *client.Conn) (event.Mark, error) {
+// snapshotMark returns the MariaDB binlog position up to which all transactions are visible.
+func snapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
-		return event.Mark{}, err
+		return event.Coordinates{}, err
 	}
 	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
 	if err != nil {
-		return event.Mark{}, err
+		return event.Coordinates{}, err
 	}
 	at := map[string]string{}
 	for _, r := range rows {
@@ -315,71 +313,71 @@ func snapshot(ctx context.Context, conn *client.Conn) (event.Mark, error) {
 	}
 	n, err := strconv.ParseUint(at["binlog_snapshot_position"], 10, 64)
 	if err != nil {
-		return event.Mark{}, fmt.Errorf("the place of a snapshot in the binary log: %w", err)
+		return event.Coordinates{}, fmt.Errorf("parse binlog_snapshot_position: %w", err)
 	}
 	_, err = conn.Exec(ctx, "COMMIT")
-	return event.Mark{File: at["binlog_snapshot_file"], At: n}, err
+	return event.Coordinates{File: at["binlog_snapshot_file"], Offset: n}, err
 }
 
-// put adds a transaction, when there is room.
-func (f *Feed[T]) put(t Txn[T]) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for f.held > f.cfg.Ahead && f.err == nil {
-		f.changed.Wait()
+// enqueue adds a transaction to the queue, waiting for space if necessary.
+func (tl *Tailer[T]) enqueue(t Txn[T]) error {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for tl.queuedBytes > tl.cfg.ReadAhead && tl.err == nil {
+		tl.changed.Wait()
 	}
-	t.savepoints = nil // they may have rows that were taken back
-	f.queue = append(f.queue, t)
-	f.held += t.Size
-	f.changed.Broadcast()
-	return f.err
+	t.savepoints = nil // they can reference rolled-back rows
+	tl.queue = append(tl.queue, t)
+	tl.queuedBytes += t.Size
+	tl.changed.Broadcast()
+	return tl.err
 }
 
-// reached notes up to where the stream was read.
-func (f *Feed[T]) reached(at event.Mark) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.read = at
-	f.changed.Broadcast()
+// setReadMark records how far the binlog has been read.
+func (tl *Tailer[T]) setReadMark(at event.Coordinates) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	tl.readMark = at
+	tl.changed.Broadcast()
 }
 
 // run reads the stream until it ends.
-func (f *Feed[T]) run(stream *dump.Stream) error {
-	now := Txn[T]{Undecided: f.cfg.Undecided}
+func (tl *Tailer[T]) run(stream *dump.Stream) error {
+	txn := Txn[T]{PendingXA: tl.cfg.PendingXA}
 	for {
 		e, err := stream.Next()
 		if err != nil {
 			return err
 		}
-		at := stream.Mark()
-		now.Size += int(e.Size)
+		at := stream.Coordinates()
+		txn.Size += int(e.Size)
 		end := false
 		switch b := e.Body.(type) {
 		case *event.Heartbeat:
-			if now.ID == (ID{}) {
-				f.reached(at)
+			if txn.ID == (ID{}) {
+				tl.setReadMark(at)
 			}
 		case *event.GTID:
-			now = f.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, Undecided: now.Undecided, Size: int(e.Size)})
+			txn = tl.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, PendingXA: txn.PendingXA, Size: int(e.Size)})
 		case *event.MariaDBGTID:
-			now = f.begin(Txn[T]{ID: ID{Triple: b.GTID}, Undecided: now.Undecided, Size: int(e.Size), open: !b.Standalone, prepared: b.Prepared})
+			txn = tl.begin(Txn[T]{ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone, prepared: b.Prepared})
 		case *event.Rows:
-			if err := f.keep(&now, b); err != nil {
+			if err := tl.addRows(&txn, b); err != nil {
 				return err
 			}
-			if now.Size > f.cfg.Ahead {
-				part := now
+			if txn.Size > tl.cfg.ReadAhead {
+				part := txn
 				part.More, part.Time, part.end = true, time.Unix(int64(e.Time), 0), at
-				if now = now.rest(); now.again {
+				if txn = txn.nextPart(); txn.needsReread {
 					continue
 				}
-				if err := f.put(part); err != nil {
+				if err := tl.enqueue(part); err != nil {
 					return err
 				}
 			}
 		case *event.XAPrepare:
 			if !b.OnePhase {
-				if err := now.prepare(); err != nil {
+				if err := txn.prepare(); err != nil {
 					return err
 				}
 			}
@@ -387,75 +385,75 @@ func (f *Feed[T]) run(stream *dump.Stream) error {
 		case *event.XID:
 			end = true
 		case *event.Query:
-			if end, err = now.statement(b); err != nil {
+			if end, err = txn.addStatement(b); err != nil {
 				return err
 			}
 		case *event.Unknown:
 			if !b.Skip {
-				return fmt.Errorf("the stream has an event of the unknown type %d: %w", e.Type, event.ErrFormat)
+				return fmt.Errorf("the binlog contains an event of unknown type %d: %w", e.Type, event.ErrFormat)
 			}
 		}
-		if !end || now.ID == (ID{}) {
+		if !end || txn.ID == (ID{}) {
 			continue
 		}
-		if now.again {
-			return &UndoneError{now.undone}
+		if txn.needsReread {
+			return &RollbackError{txn.rolledBack}
 		}
-		now.Time, now.end = time.Unix(int64(e.Time), 0), at
-		if err := f.put(now); err != nil {
+		txn.Time, txn.end = time.Unix(int64(e.Time), 0), at
+		if err := tl.enqueue(txn); err != nil {
 			return err
 		}
-		f.reached(at)
-		now = Txn[T]{Undecided: now.Undecided}
+		tl.setReadMark(at)
+		txn = Txn[T]{PendingXA: txn.PendingXA}
 	}
 }
 
-// keep adds an event with rows to a transaction.
-func (f *Feed[T]) keep(t *Txn[T], rows *event.Rows) error {
-	all, size, err := f.cfg.Keep(t.Rows, rows)
+// addRows adds a row event to a transaction.
+func (tl *Tailer[T]) addRows(t *Txn[T], rows *event.Rows) error {
+	all, size, err := tl.cfg.Decode(t.Rows, rows)
 	if err != nil {
 		return err
 	}
-	if !t.leavesOut(t.events, t.events+1) {
+	if !t.skips(t.events, t.events+1) {
 		t.Rows = all
 	}
 	t.events++
-	t.Size += size // what is left out counts too, so that the parts are the same when the stream is read again
-	if size > 0 && t.matters == "" {
-		t.matters = "it changes table " + rows.Table.Name
-		if t.prepared { // before any part of it is handed on
+	t.Size += size // count skipped events too, so that a reread yields the same parts
+	if size > 0 && t.relevance == "" {
+		t.relevance = "it changes table " + rows.Table.Name
+		if t.prepared { // fail before any part is delivered
 			return t.prepare()
 		}
 	}
 	return nil
 }
 
-// begin is a transaction of which nothing was read yet.
-func (f *Feed[T]) begin(t Txn[T]) Txn[T] {
-	for _, u := range f.cfg.Undone {
+// begin initializes a new transaction with its ranges from Config.RolledBack.
+func (tl *Tailer[T]) begin(t Txn[T]) Txn[T] {
+	for _, u := range tl.cfg.RolledBack {
 		if u.ID == t.ID {
-			t.undone = append(t.undone, u)
+			t.rolledBack = append(t.rolledBack, u)
 		}
 	}
 	return t
 }
 
-// rest is the transaction behind a part.
-func (t *Txn[T]) rest() Txn[T] {
-	out := Txn[T]{ID: t.ID, Undecided: t.Undecided, open: t.open, cut: true, events: t.events, undone: t.undone, again: t.again, matters: t.matters, prepared: t.prepared}
-	for _, s := range t.savepoints[max(0, len(t.savepoints)-mostSavepoints):] {
-		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, cut: true})
+// nextPart returns the empty part that follows t.
+func (t *Txn[T]) nextPart() Txn[T] {
+	out := Txn[T]{ID: t.ID, PendingXA: t.PendingXA, open: t.open, continued: true, events: t.events, rolledBack: t.rolledBack, needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared}
+	for _, s := range t.savepoints[max(0, len(t.savepoints)-maxSavepoints):] {
+		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, delivered: true})
 	}
 	return out
 }
 
-// leavesOut says whether the events from one on up to another are left out.
-func (t *Txn[T]) leavesOut(from, to int) bool {
-	return slices.ContainsFunc(t.undone, func(u Undone) bool { return u.From <= from && to <= u.To })
+// skips reports whether the events in [from, to) are skipped.
+func (t *Txn[T]) skips(from, to int) bool {
+	return slices.ContainsFunc(t.rolledBack, func(u RolledBackRange) bool { return u.From <= from && to <= u.To })
 }
 
-// statement notes a statement, and says whether the transaction ends with it.
-func (t *Txn[T]) statement(q *event.Query) (end bool, err error) {
+// addStatement processes a query event and reports whether it ends the transaction.
+func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 	text := strings.TrimSpace(string(q.Text))
 	word, rest, _ := strings.Cut(text, " ")
 	switch strings.TrimRight(strings.ToUpper(word), ";") {
@@ -466,43 +464,41 @@ func (t *Txn[T]) statement(q *event.Query) (end bool, err error) {
 		t.savepoints = append(t.savepoints, savepoint[T]{name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events})
 		return false, nil
 	case "XA":
-		return t.xa(rest)
+		return t.handleXA(rest)
 	case "COMMIT":
 		return true, nil
 	case "ROLLBACK":
-		return t.back(rest)
+		return t.rollback(rest)
 	}
-	t.matters = "it is logged as statements"
+	t.relevance = "it is logged as statements"
 	session := *q
 	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
 	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
 	return !t.open, nil
 }
 
-// back forgets what was rolled back: all, which ends the transaction, or what came behind a savepoint. Servers log that where a transaction did something else too that stays, such
-// as making a temporary table; what it changed in tables without transactions they log as one of its own.
-func (t *Txn[T]) back(rest string) (end bool, err error) {
+// rollback handles ROLLBACK, which ends the transaction, and ROLLBACK TO a savepoint. Servers log these if the transaction also had an effect that cannot be undone, such as creating a temporary table. Changes to nontransactional tables are logged as a separate transaction.
+func (t *Txn[T]) rollback(rest string) (end bool, err error) {
 	const to = "TO "
 	if len(rest) < len(to) || !strings.EqualFold(rest[:len(to)], to) {
-		t.undo(savepoint[T]{cut: t.cut})
+		t.rollbackTo(savepoint[T]{delivered: t.continued})
 		return true, nil
 	}
-	for i, s := range slices.Backward(t.savepoints) { // of several with one name the last one counts
+	for i, s := range slices.Backward(t.savepoints) { // the latest savepoint with the name wins
 		if strings.EqualFold(s.name, rest[len(to):]) {
-			t.undo(s)
+			t.rollbackTo(s)
 			t.savepoints = t.savepoints[:i+1]
 			return false, nil
 		}
 	}
-	return false, ErrRolledBack
+	return false, ErrUnknownSavepoint
 }
 
-// undo forgets what came behind a savepoint. If some of that was handed on, all of it must be left out when the stream is read again. The transaction is read to
-// its end first, to know what else.
-func (t *Txn[T]) undo(s savepoint[T]) {
+// rollbackTo discards everything after a savepoint. If some of it was already delivered, the whole range must be skipped on a reread. The tailer first reads the transaction to its end to find all such ranges.
+func (t *Txn[T]) rollbackTo(s savepoint[T]) {
 	t.Rows, t.Statements = s.rows, t.Statements[:s.statements]
-	if s.cut && !t.leavesOut(s.events, t.events) {
-		t.undone = slices.DeleteFunc(slices.Clone(t.undone), func(u Undone) bool { return u.From >= s.events })
-		t.undone, t.again = append(t.undone, Undone{t.ID, s.events, t.events}), true
+	if s.delivered && !t.skips(s.events, t.events) {
+		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool { return u.From >= s.events })
+		t.rolledBack, t.needsReread = append(t.rolledBack, RolledBackRange{t.ID, s.events, t.events}), true
 	}
 }

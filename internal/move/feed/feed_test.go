@@ -24,9 +24,9 @@ type source struct {
 	t    *testing.T
 	fl   *flavor.Flavor
 	conn *client.Conn
-	// unwanted is a table of which feeds keep nothing; undecided is what they begin with.
-	unwanted  string
-	undecided feed.Undecided
+	// ignoredTable is a table whose rows are not decoded. pendingXA is passed to new tailers.
+	ignoredTable string
+	pendingXA    feed.PendingXA
 }
 
 func start(t *testing.T, s *servers.Server) *source {
@@ -74,24 +74,24 @@ func (s *source) position() gtid.Position {
 	for i, c := range columns {
 		state[c.Name] = rows[0][i].String()
 	}
-	p, err := gtid.Parse(s.fl.Family(), *s.fl.ParseState(state).Executed)
+	p, err := gtid.Parse(s.fl.Kind(), *s.fl.ParseState(state).Executed)
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return p
 }
 
-// rowBytes is how much a row takes in memory, for openAhead.
+// rowBytes is the memory per row that openWithReadAhead reports.
 const rowBytes = 100
 
-// open opens a feed that keeps the first column of new rows.
-func (s *source) open(from gtid.Position) *feed.Feed[[]string] { return s.openAhead(from, 0) }
+// open opens a tailer that decodes the first column of each after image.
+func (s *source) open(from gtid.Position) *feed.Tailer[[]string] { return s.openWithReadAhead(from, 0) }
 
-func (s *source) openAhead(from gtid.Position, ahead int, undone ...feed.Undone) *feed.Feed[[]string] {
+func (s *source) openWithReadAhead(from gtid.Position, readAhead int, rolledBack ...feed.RolledBackRange) *feed.Tailer[[]string] {
 	s.t.Helper()
-	f, err := feed.Open(s.t.Context(), feed.Config[[]string]{Dial: s.connect, From: from, Undecided: s.undecided, ServerID: 99, Ahead: ahead, Undone: undone, Keep: func(kept []string, rows *event.Rows) ([]string, int, error) {
+	f, err := feed.Open(s.t.Context(), feed.Config[[]string]{Dial: s.connect, From: from, PendingXA: s.pendingXA, ServerID: 99, ReadAhead: readAhead, RolledBack: rolledBack, Decode: func(kept []string, rows *event.Rows) ([]string, int, error) {
 		before := len(kept)
-		for rows.Table.Name != s.unwanted && rows.Next() {
+		for rows.Table.Name != s.ignoredTable && rows.Next() {
 			if after := rows.After(); after != nil {
 				text, err := after.AppendText(nil, 0)
 				if err != nil {
@@ -109,12 +109,12 @@ func (s *source) openAhead(from gtid.Position, ahead int, undone ...feed.Undone)
 	return f
 }
 
-// TestOrder: while several clients write, each transaction comes once and can be read when it comes, also across feeds of which one goes on where the other ended.
+// TestOrder checks that under concurrent writes each transaction is delivered once and is visible when delivered, including across restarts of the tailer.
 func TestOrder(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		const writers, each = 4, 200
 		s := start(t, server)
-		tally := feed.NewTally(s.position())
+		tracker := feed.NewTracker(s.position())
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		for w := range writers {
@@ -134,7 +134,7 @@ func TestOrder(t *testing.T) {
 		reader := s.dial()
 		seen := map[string]bool{}
 		for len(seen) < writers*each*2 {
-			position, err := tally.Position()
+			position, err := tracker.Position()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -147,28 +147,28 @@ func TestOrder(t *testing.T) {
 				last := txns[len(txns)-1]
 				_, rows, err := reader.QueryAll(t.Context(), "SELECT COUNT(*) FROM shop.item WHERE id IN ("+strings.Join(last.Rows, ", ")+")")
 				if err != nil || rows[0][0].String() != "2" {
-					t.Fatalf("of the rows %v %v can be read (%v)", last.Rows, rows, err)
+					t.Fatalf("delivered rows %v, of which %v are visible (%v)", last.Rows, rows, err)
 				}
 				for _, txn := range txns {
 					if len(txn.Rows) != 2 || seen[txn.Rows[0]] || txn.Time.IsZero() {
 						t.Fatalf("a transaction with the rows %v, at %v", txn.Rows, txn.Time)
 					}
 					seen[txn.Rows[0]], seen[txn.Rows[1]] = true, true
-					tally.Add(txn.ID)
+					tracker.Add(txn.ID)
 				}
 				taken += len(txns)
 			}
 			f.Close()
 		}
 		wg.Wait()
-		if got, err := tally.Position(); err != nil || gtid.Compare(got, s.position()) != gtid.Equal {
-			t.Errorf("the feed ended at %v (%v), and the server is at %v", got, err, s.position())
+		if got, err := tracker.Position(); err != nil || gtid.Compare(got, s.position()) != gtid.Equal {
+			t.Errorf("the tailer stopped at %v (%v), but the server is at %v", got, err, s.position())
 		}
 	})
 }
 
-// TestHeldBack: what no replica has acknowledged does not come, though it is in the binary log.
-func TestHeldBack(t *testing.T) {
+// TestWaitsForSemiSyncAck checks that a transaction in the binlog is not delivered while it waits for a semi-sync ACK.
+func TestWaitsForSemiSyncAck(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		for _, i := range s.fl.InstallSemiSync(nil) {
@@ -190,18 +190,18 @@ func TestHeldBack(t *testing.T) {
 			_, err := writer.Exec(context.Background(), "INSERT INTO shop.item VALUES (1, 1)")
 			written <- err
 		}()
-		type answer struct {
+		type result struct {
 			txns []feed.Txn[[]string]
 			err  error
 		}
-		came := make(chan answer, 1)
+		results := make(chan result, 1)
 		go func() {
 			txns, err := f.Next(t.Context())
-			came <- answer{txns, err}
+			results <- result{txns, err}
 		}()
 		select {
-		case a := <-came:
-			t.Fatalf("before it was acknowledged came %+v", a)
+		case a := <-results:
+			t.Fatalf("delivered before the ACK: %+v", a)
 		case err := <-written:
 			t.Fatalf("the commit did not wait: %v", err)
 		case <-time.After(time.Second):
@@ -210,13 +210,13 @@ func TestHeldBack(t *testing.T) {
 		if err := <-written; err != nil {
 			t.Fatal(err)
 		}
-		if a := <-came; a.err != nil || len(a.txns) != 1 || !slices.Equal(a.txns[0].Rows, []string{"1"}) {
-			t.Errorf("after that came %+v", a)
+		if a := <-results; a.err != nil || len(a.txns) != 1 || !slices.Equal(a.txns[0].Rows, []string{"1"}) {
+			t.Errorf("after the commit: got %+v", a)
 		}
 	})
 }
 
-// TestStatements: changes of definitions come as their text, with the rows that they write; a prepared XA transaction ends the feed.
+// TestStatements checks that DDL is delivered as text with the rows it writes, and that a prepared XA transaction stops the tailer.
 func TestStatements(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
@@ -249,12 +249,12 @@ func TestStatements(t *testing.T) {
 	})
 }
 
-// TestRolledBack: what was rolled back does not come, also where the server logs it, as MariaDB does if the transaction has made a temporary table. What stays does.
+// TestRolledBack checks that rolled-back changes are not delivered even if they are logged, as MariaDB does after CREATE TEMPORARY TABLE. Changes that persist must be delivered.
 func TestRolledBack(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		engine, want := "MyISAM", []string{"3", "5", "6", "10", "11"}
-		if s.Family == servers.MySQL { // with GTIDs it refuses tables without transactions there
+		if s.Flavor == servers.MySQL { // GTID consistency forbids nontransactional tables here
 			engine, want = "InnoDB", want[1:]
 		}
 		s.run("CREATE TABLE shop.plain (id INT PRIMARY KEY, n INT) ENGINE = "+engine, "USE shop")
@@ -280,12 +280,12 @@ func TestRolledBack(t *testing.T) {
 	})
 }
 
-// TestPreparedBefore: an XA transaction that was prepared before the feed began ends it when it is committed, since its rows are nowhere.
+// TestPreparedBefore checks that the commit of an XA transaction prepared before the start position stops the tailer, because its rows are unavailable.
 func TestPreparedBefore(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		s.run("XA START 'a'", "INSERT INTO shop.item VALUES (5, 1)", "XA END 'a'", "XA PREPARE 'a'")
-		from := s.dial() // MariaDB's session can do nothing else now
+		from := s.dial() // on MariaDB the preparing session cannot run other statements
 		_, rows, err := from.QueryAll(t.Context(), "XA RECOVER")
 		if err != nil || len(rows) != 1 {
 			t.Fatalf("%d prepared transactions (%v)", len(rows), err)
@@ -296,26 +296,26 @@ func TestPreparedBefore(t *testing.T) {
 		s.conn = owner
 		s.run("XA COMMIT 'a'")
 		if txns, err := f.Next(t.Context()); !errors.Is(err, feed.ErrPrepared) {
-			t.Errorf("%v came (%v)", txns, err)
+			t.Errorf("got %v (%v)", txns, err)
 		}
 	})
 }
 
-// TestPreparedElsewhere: XA transactions that change nothing that is kept come without rows, also to a feed that goes on between their halves, and also if they come in parts.
-func TestPreparedElsewhere(t *testing.T) {
+// TestIrrelevantXA checks that XA transactions without relevant changes are delivered without rows, even if the tailer restarts between prepare and commit or they are split into parts.
+func TestIrrelevantXA(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		s.run("CREATE TABLE shop.elsewhere (id INT PRIMARY KEY, pad TEXT)")
-		s.unwanted = "elsewhere"
-		tally := feed.NewTally(s.position())
-		// readAll reads what there is with a new feed, which goes on where the last one has ended.
-		readAll := func(undecided int, want ...string) {
+		s.ignoredTable = "elsewhere"
+		tracker := feed.NewTracker(s.position())
+		// readAll reads to the end of the binlog with a new tailer that resumes where the last one stopped.
+		readAll := func(wantPending int, want ...string) {
 			t.Helper()
-			from, err := tally.Position()
+			from, err := tracker.Position()
 			if err != nil {
 				t.Fatal(err)
 			}
-			f, end := s.openAhead(from, 10_000), s.position()
+			f, end := s.openWithReadAhead(from, 10_000), s.position()
 			defer f.Close()
 			var got []string
 			for gtid.Compare(from, end) != gtid.Equal {
@@ -324,19 +324,19 @@ func TestPreparedElsewhere(t *testing.T) {
 					t.Fatal(err)
 				}
 				for _, txn := range txns {
-					if got, s.undecided = append(got, txn.Rows...), txn.Undecided; !txn.More {
-						tally.Add(txn.ID)
+					if got, s.pendingXA = append(got, txn.Rows...), txn.PendingXA; !txn.More {
+						tracker.Add(txn.ID)
 					}
 				}
-				if from, err = tally.Position(); err != nil {
+				if from, err = tracker.Position(); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if !slices.Equal(got, want) || len(s.undecided) != undecided {
-				t.Fatalf("%q came, and %d are undecided; want %q and %d", got, len(s.undecided), want, undecided)
+			if !slices.Equal(got, want) || len(s.pendingXA) != wantPending {
+				t.Fatalf("got %q and %d pending XA transactions, want %q and %d", got, len(s.pendingXA), want, wantPending)
 			}
 		}
-		// prepare gives a session of its own to each transaction, as MariaDB wants it.
+		// prepare uses a separate session for each transaction, as MariaDB requires.
 		prepare := func(name, statement string) *source {
 			other := &source{t: t, conn: s.dial()}
 			other.run("XA START "+name, statement, "XA END "+name, "XA PREPARE "+name)
@@ -353,33 +353,33 @@ func TestPreparedElsewhere(t *testing.T) {
 		b.run("XA COMMIT 'a', 'b c', 7")
 		readAll(0, "2")
 
-		// One that matters ends a feed, also under a name that is taken for harmless; if it is rolled back, a feed that begins between its halves goes on.
+		// A relevant transaction stops the tailer even if its XID is in PendingXA. If it is rolled back, a tailer that starts after the prepare continues.
 		a = prepare("'a'", "INSERT INTO shop.elsewhere VALUES (5, '')")
 		readAll(1)
 		a.run("XA COMMIT 'a'")
 		f := s.open(s.position())
 		a = prepare("'a'", "INSERT INTO shop.item VALUES (3, 1)")
 		if txns, err := f.Next(t.Context()); !errors.Is(err, feed.ErrPrepared) || !strings.Contains(err.Error(), "item") {
-			t.Errorf("%v came (%v)", txns, err)
+			t.Errorf("got %v (%v)", txns, err)
 		}
 		f.Close()
-		tally, s.undecided = feed.NewTally(s.position()), nil
+		tracker, s.pendingXA = feed.NewTracker(s.position()), nil
 		a.run("XA ROLLBACK 'a'")
 		readAll(0)
 	})
 }
 
-// TestLarge: a transaction that is larger than what is to be kept in memory comes in parts, in order, and once it is there to stay.
-func TestLarge(t *testing.T) {
+// TestLargeTransaction checks that a transaction larger than the read-ahead limit is delivered in parts, in order and only after it commits.
+func TestLargeTransaction(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
-		const ahead, rows = 100_000, 30_000
+		const readAhead, rows = 100_000, 30_000
 		s := start(t, server)
 		all := make([]string, rows)
 		for i := range all {
 			all[i] = fmt.Sprintf("(%d, 1)", i)
 		}
 		s.run("INSERT INTO shop.item VALUES " + strings.Join(all, ", "))
-		f := s.openAhead(s.position(), ahead)
+		f := s.openWithReadAhead(s.position(), readAhead)
 		s.run("UPDATE shop.item SET n = 2", "INSERT INTO shop.item VALUES (-1, 1)")
 		end, err := f.End(t.Context())
 		if err != nil {
@@ -401,27 +401,27 @@ func TestLarge(t *testing.T) {
 			for _, txn := range txns {
 				ids[txn.ID]++
 				parts++
-				behind := next + len(txn.Rows) // a last part may have nothing but the end
-				if max(txn.Size, rowBytes*len(txn.Rows)) > 2*ahead || txn.More && behind > rows || !txn.More && behind < rows {
-					t.Fatalf("behind %d rows came %d of %d bytes, more: %v", next, len(txn.Rows), txn.Size, txn.More)
+				total := next + len(txn.Rows) // the last part may have no rows
+				if max(txn.Size, rowBytes*len(txn.Rows)) > 2*readAhead || txn.More && total > rows || !txn.More && total < rows {
+					t.Fatalf("after %d rows: got %d rows of %d bytes, more: %v", next, len(txn.Rows), txn.Size, txn.More)
 				}
 				for _, row := range txn.Rows {
 					if want := fmt.Sprint(next); row != want && next < rows {
-						t.Fatalf("row %s came instead of %s", row, want)
+						t.Fatalf("got row %s, want %s", row, want)
 					}
 					next++
 				}
 			}
 		}
 		if next != rows+1 || len(ids) != 2 || parts < 4 {
-			t.Errorf("%d rows came in %d parts of %d transactions", next, parts, len(ids))
+			t.Errorf("got %d rows in %d parts of %d transactions", next, parts, len(ids))
 		}
 	})
 }
 
-// TestLargeUndone: what was handed on of a large transaction can't be taken back. Where a server logs that it was, the feed ends, and leaves it out the next time. MySQL logs nothing of it.
-func TestLargeUndone(t *testing.T) {
-	const ahead, rows = 100_000, 30_000
+// TestLargeTransactionRolledBack checks that the tailer stops if the binlog rolls back parts that were already delivered, and skips them after a restart. MySQL does not log such changes.
+func TestLargeTransactionRolledBack(t *testing.T) {
+	const readAhead, rows = 100_000, 30_000
 	s := start(t, servers.Start(t, servers.MariaDB))
 	s.run("USE shop", "CREATE TABLE large (id BIGINT PRIMARY KEY, n INT)", fmt.Sprintf("INSERT INTO large SELECT seq, 1 FROM seq_1000_to_%d", 999+rows))
 	for at, test := range []struct {
@@ -444,24 +444,24 @@ func TestLargeUndone(t *testing.T) {
 		s.run("BEGIN", "INSERT INTO item VALUES (100, 1)", "DELETE FROM item WHERE id = 100", fmt.Sprintf("CREATE TEMPORARY TABLE t%d (id INT)", at))
 		s.run(test.statements...)
 		s.run("INSERT INTO item VALUES (99, 1)", "DELETE FROM item WHERE id = 99")
-		var undone []feed.Undone
-		f := s.openAhead(from, ahead)
-		for undone == nil {
+		var rolledBack []feed.RolledBackRange
+		f := s.openWithReadAhead(from, readAhead)
+		for rolledBack == nil {
 			_, err := f.Next(t.Context())
-			if e, ok := errors.AsType[*feed.UndoneError](err); ok {
-				undone = e.Undone
+			if e, ok := errors.AsType[*feed.RollbackError](err); ok {
+				rolledBack = e.Ranges
 			} else if err != nil {
 				t.Fatalf("%q: %v", test.statements, err)
 			}
 		}
 		f.Close()
-		f = s.openAhead(from, ahead, undone...)
+		f = s.openWithReadAhead(from, readAhead, rolledBack...)
 		var got []string
 		large := 0
 		for !slices.Contains(got, "99") {
 			txns, err := f.Next(t.Context())
 			if err != nil {
-				t.Fatalf("%q, without %v: %v", test.statements, undone, err)
+				t.Fatalf("%q, without %v: %v", test.statements, rolledBack, err)
 			}
 			for _, txn := range txns {
 				for _, row := range txn.Rows {
@@ -479,7 +479,7 @@ func TestLargeUndone(t *testing.T) {
 			want = want[1:]
 		}
 		if !slices.Equal(got, want) || large != test.large {
-			t.Errorf("%q, without %v: got %q and %d rows, want %q and %d", test.statements, undone, got, large, want, test.large)
+			t.Errorf("%q, without %v: got %q and %d rows, want %q and %d", test.statements, rolledBack, got, large, want, test.large)
 		}
 	}
 }

@@ -6,16 +6,16 @@ import (
 	"testing"
 )
 
-// TestTake: a transaction that comes in parts begins with a call of its own, so that what came before can be committed without it. What was taken is not kept in memory.
-func TestTake(t *testing.T) {
-	whole, first, next, last := Txn[int]{Rows: 1}, Txn[int]{Rows: 2, More: true}, Txn[int]{Rows: 3, More: true, cut: true}, Txn[int]{Rows: 4, cut: true}
+// TestTakeCommitted checks that the first part of a large transaction starts a new result, so that earlier transactions can commit without it. It also checks that the queue releases delivered transactions.
+func TestTakeCommitted(t *testing.T) {
+	whole, first, next, last := Txn[int]{Rows: 1}, Txn[int]{Rows: 2, More: true}, Txn[int]{Rows: 3, More: true, continued: true}, Txn[int]{Rows: 4, continued: true}
 	queue := []Txn[int]{whole, whole, first, next, last, whole, first, last, first}
-	f := &Feed[int]{queue: queue}
+	f := &Tailer[int]{queue: queue}
 	f.changed = sync.NewCond(&f.mu)
 	var got [][]int
 	for len(f.queue) > 0 {
 		var rows []int
-		for _, txn := range f.take() {
+		for _, txn := range f.takeCommitted() {
 			rows = append(rows, txn.Rows)
 		}
 		got = append(got, rows)

@@ -1,6 +1,3 @@
-// Package gate knows the triggers that keep applications from writing to single tables of a server whose other tables go on serving.
-//
-// It runs no statement, and does not decide when a table is closed.
 package gate
 
 import (
@@ -13,67 +10,65 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Prefix begins the names of the triggers that close a table.
-const Prefix = "pelorus_closed_"
+// WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application writes to one table while the server's other tables keep serving.
+const WriteBlockPrefix = "pelorus_closed_"
 
-// Pass lets a session change closed tables: one that finishes what was promised before they were closed.
-const Pass = "SET @_pelorus_passes = 1"
+// BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions that were prepared before the block.
+const BypassWriteBlockSQL = "SET @_pelorus_passes = 1"
 
-// events are what the triggers of a closed table refuse, by the last letter of their names. What changes a definition they do not.
-var events = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPDATE"}, {"d", "DELETE"}}
+// blockedEvents lists the operations that a write block rejects, with the suffix of each trigger name. DDL is not blocked.
+var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPDATE"}, {"d", "DELETE"}}
 
-func trigger(database, table, letter string) string {
+func writeBlockTrigger(database, table, letter string) string {
 	h := fnv.New64a()
-	_, _ = h.Write([]byte(table)) // it never fails
-	return value.Ident(database) + "." + value.Ident(fmt.Sprintf("%s%016x_%s", Prefix, h.Sum64(), letter))
+	_, _ = h.Write([]byte(table)) // never fails
+	return value.Ident(database) + "." + value.Ident(fmt.Sprintf("%s%016x_%s", WriteBlockPrefix, h.Sum64(), letter))
 }
 
-// Close are the statements that keep all accounts but some from changing the rows of a table. Each waits until the transactions have ended that use the table. Who is
-// refused gets the error of a server that is read-only, so that gateways try again until they hear where the table is now.
-func Close(database, table string, but ...string) []string {
-	names := make([]string, len(but))
-	for i, n := range but {
+// BlockWritesSQL returns the statements that block row changes to a table for all accounts except exemptUsers. Each statement waits for the transactions that use the table. A rejected write gets the server's read-only error, so gateways retry until they learn the table's new location.
+func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
+	names := make([]string, len(exemptUsers))
+	for i, n := range exemptUsers {
 		names[i] = value.String(n)
 	}
 	var out []string
-	for _, e := range events {
-		out = append(out, "CREATE TRIGGER "+trigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
+	for _, e := range blockedEvents {
+		out = append(out, "CREATE TRIGGER "+writeBlockTrigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
 			" FOR EACH ROW IF @_pelorus_passes IS NULL AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+strings.Join(names, ", ")+
 			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only here: its rows are being moved'; END IF")
 	}
 	return out
 }
 
-// PauseInserts is the statement that keeps everybody from putting rows into a table before a time, in UTC by the server's clock as it writes it, and ResumeInserts undoes it before that. Who is
-// refused gets the error of a server that is read-only.
-func PauseInserts(database, table string, until string) string {
-	return "CREATE TRIGGER " + trigger(database, table, "i") + " BEFORE INSERT ON " + value.Ident(database) + "." + value.Ident(table) +
+// PauseInsertsSQL returns a statement that rejects all inserts into a table with the server's read-only error. The pause ends at until, a UTC DATETIME by the server's clock, or earlier with ResumeInsertsSQL.
+func PauseInsertsSQL(database, table string, until string) string {
+	return "CREATE TRIGGER " + writeBlockTrigger(database, table, "i") + " BEFORE INSERT ON " + value.Ident(database) + "." + value.Ident(table) +
 		" FOR EACH ROW IF UTC_TIMESTAMP() < " + value.String(until) + " THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only for a moment: other servers take its rows'; END IF"
 }
 
-// ResumeInserts is the statement that undoes PauseInserts. It may be run again.
-func ResumeInserts(database, table string) string {
-	return "DROP TRIGGER IF EXISTS " + trigger(database, table, "i")
+// ResumeInsertsSQL returns an idempotent statement that undoes PauseInsertsSQL.
+func ResumeInsertsSQL(database, table string) string {
+	return "DROP TRIGGER IF EXISTS " + writeBlockTrigger(database, table, "i")
 }
 
-// IsOwn says whether a statement of a replication stream is one of Close or Open, which changes no row.
-func IsOwn(statement string) bool {
-	before, _, found := strings.Cut(statement, "`"+Prefix)
+// IsWriteBlockStatement reports whether a binlog statement creates or drops a write block trigger. Such a statement changes no rows.
+func IsWriteBlockStatement(statement string) bool {
+	before, _, found := strings.Cut(statement, "`"+WriteBlockPrefix)
 	words := strings.Fields(strings.ToUpper(before))
 	return found && len(words) > 1 && (words[0] == "CREATE" || words[0] == "DROP") && slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
 }
 
-// Open are the statements that undo Close. They may be run again.
-func Open(database, table string) []string {
+// UnblockWritesSQL returns idempotent statements that undo BlockWritesSQL.
+func UnblockWritesSQL(database, table string) []string {
 	var out []string
-	for _, e := range events {
-		out = append(out, "DROP TRIGGER IF EXISTS "+trigger(database, table, e.letter))
+	for _, e := range blockedEvents {
+		out = append(out, "DROP TRIGGER IF EXISTS "+writeBlockTrigger(database, table, e.letter))
 	}
 	return out
 }
 
-// ListClosed lists the databases and tables that are closed, and for how many seconds they have been. A pause of inserts into Pelorus' own tables ends by itself, and is none of them.
-func ListClosed() string {
+// ListWriteBlocksSQL returns a query for the database, table and age in seconds of each write block. It omits paused inserts on sidecar tables, which expire on their own.
+func ListWriteBlocksSQL() string {
 	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM information_schema.triggers WHERE LEFT(trigger_name, " +
-		fmt.Sprint(len(Prefix)) + ") = " + value.String(Prefix) + " AND trigger_schema <> " + value.String(flavor.Sidecar) + " GROUP BY trigger_schema, event_object_table"
+		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " + value.String(flavor.Sidecar) + " GROUP BY trigger_schema, event_object_table"
 }

@@ -8,20 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-func TestCollated(t *testing.T) {
+func TestWithExplicitCollations(t *testing.T) {
 	const old = "CREATE TABLE `CHARSET=utf8mb4` (\n  `a` varchar(9) CHARACTER SET utf8mb4 DEFAULT 'it''s CHARSET=utf8mb4',\n  `b` varchar(9) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin\n) DEFAULT CHARSET=utf8mb4 COMMENT='\\\\'"
 	const want = "CREATE TABLE `CHARSET=utf8mb4` (\n  `a` varchar(9) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci DEFAULT 'it''s CHARSET=utf8mb4',\n  `b` varchar(9) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin\n)" +
 		" DEFAULT CHARSET=utf8mb4 COLLATE utf8mb4_general_ci COMMENT='\\\\'"
-	if got := index.Collated(old); got != want {
+	if got := index.WithExplicitCollations(old); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
-	if got, want := index.Collated(") DEFAULT CHARSET=utf8"), ") DEFAULT CHARSET=utf8 COLLATE utf8_general_ci"; got != want {
+	if got, want := index.WithExplicitCollations(") DEFAULT CHARSET=utf8"), ") DEFAULT CHARSET=utf8 COLLATE utf8_general_ci"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
-// TestOld: servers of today take the definitions of MySQL 5.7, and give each text the collation that it had there.
-func TestOld(t *testing.T) {
+// TestMySQL57CollationsPreserved checks that current servers accept MySQL 5.7 definitions and give each column its original collation.
+func TestMySQL57CollationsPreserved(t *testing.T) {
 	const old = "CREATE TABLE `a` (\n  `a` varchar(20) DEFAULT 'CHARSET=utf8',\n  `b` varchar(9) CHARACTER SET ucs2 DEFAULT NULL,\n  `c` varchar(9) CHARACTER SET utf16 DEFAULT NULL,\n" +
 		"  `d` varchar(9) CHARACTER SET utf32 DEFAULT NULL,\n  `e` varchar(9) CHARACTER SET utf8 COLLATE utf8_bin DEFAULT NULL,\n  `f` varchar(9) CHARACTER SET utf8mb3 DEFAULT NULL\n) ENGINE=InnoDB DEFAULT CHARSET=utf8"
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
@@ -30,10 +30,10 @@ func TestOld(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if s.Family == servers.MariaDB { // as from 11.5 on; those before 11.2 don't know the variable
+		if s.Flavor == servers.MariaDB { // emulate the 11.5 defaults; the variable exists since 11.2
 			_, _ = c.Exec(t.Context(), "SET character_set_collations = 'utf8mb3=utf8mb3_uca1400_ai_ci,ucs2=ucs2_uca1400_ai_ci,utf16=utf16_uca1400_ai_ci,utf32=utf32_uca1400_ai_ci'")
 		}
-		for _, sql := range []string{"CREATE DATABASE shop", "USE shop", index.Collated(old)} {
+		for _, sql := range []string{"CREATE DATABASE shop", "USE shop", index.WithExplicitCollations(old)} {
 			if _, err := c.Exec(t.Context(), sql); err != nil {
 				t.Fatalf("%s: %v", sql, err)
 			}
@@ -48,10 +48,10 @@ func TestOld(t *testing.T) {
 	})
 }
 
-// TestToday: servers of today always say which collation it is.
-func TestToday(t *testing.T) {
-	for _, family := range servers.Families() {
-		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: servers.Start(t, family).Socket, User: "root"})
+// TestCurrentServersPrintCollations checks that current servers always print the collation.
+func TestCurrentServersPrintCollations(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: servers.Start(t, flavor).Socket, User: "root"})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,8 +66,8 @@ func TestToday(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if made := rows[0][1].String(); index.Collated(made) != made {
-				t.Errorf("%s: the default is left out of\n%s", family, made)
+			if created := rows[0][1].String(); index.WithExplicitCollations(created) != created {
+				t.Errorf("%s: the default is left out of\n%s", flavor, created)
 			}
 		}
 	}

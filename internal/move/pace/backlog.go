@@ -3,28 +3,28 @@ package pace
 import "time"
 
 const (
-	// late is from what age on changes are a backlog: younger ones come no faster than applications make them.
-	late = 10 * time.Second
-	// slack is how much older than at its best a backlog may become by waiting, and so the longest wait: the time of some fifteen loads.
-	slack = 5 * time.Second
+	// minBacklogAge is the age above which changes count as a backlog. Newer changes arrive no faster than applications write them.
+	minBacklogAge = 10 * time.Second
+	// maxBacklogDelay is how far throttling may raise the age of a backlog above its minimum, and thus the longest wait. It is the duration of about fifteen write jobs.
+	maxBacklogDelay = 5 * time.Second
 )
 
-// Backlog says how long old changes may wait for somebody: never so long that the stream falls further behind, since the source does not keep its log for ever. The zero value is ready.
+// Backlog limits how long old changes can be throttled. The stream must not keep falling behind, because the source eventually purges its binlog. The zero value is ready to use.
 type Backlog struct {
-	// least is the age of the youngest changes that were asked about since the backlog began, and asked when the last ones were.
-	least time.Duration
-	asked time.Time
+	// minAge is the lowest age seen since the backlog began. lastCall is when Until last saw the backlog.
+	minAge   time.Duration
+	lastCall time.Time
 }
 
-// Until returns up to when changes may wait that the source has logged at some time; not after now if they may not.
+// Until returns the time until which changes with the given binlog timestamp may be delayed. A result that is not after now means no delay.
 func (b *Backlog) Until(now, logged time.Time) time.Time {
 	age := now.Sub(logged)
-	if age <= late {
+	if age <= minBacklogAge {
 		return now
 	}
-	if age < b.least || now.Sub(b.asked) > 2*slack { // after so long it is another backlog
-		b.least = age
+	if age < b.minAge || now.Sub(b.lastCall) > 2*maxBacklogDelay { // after such a gap this is a new backlog
+		b.minAge = age
 	}
-	b.asked = now
-	return logged.Add(b.least + slack)
+	b.lastCall = now
+	return logged.Add(b.minAge + maxBacklogDelay)
 }

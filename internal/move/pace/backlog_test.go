@@ -5,23 +5,23 @@ import (
 	"time"
 )
 
-// TestBacklog: a stream that is a minute behind waits as long as it may before each load. However few of the source's seconds a load has, it does not fall behind by that.
+// TestBacklog simulates a stream that lags by a minute and waits as long as allowed before each write job. The waits must not let its lag grow, however little source time a job covers.
 func TestBacklog(t *testing.T) {
 	const work = 300 * time.Millisecond
-	for _, covers := range []time.Duration{work, time.Second, slack, 2 * slack} {
+	for _, covers := range []time.Duration{work, time.Second, maxBacklogDelay, 2 * maxBacklogDelay} {
 		var b Backlog
 		now := time.Unix(1e9, 0)
-		for logged, load := now.Add(-time.Minute), 0; load < 1000 && now.Sub(logged) > late; logged, load = logged.Add(covers), load+1 {
+		for logged, job := now.Add(-time.Minute), 0; job < 1000 && now.Sub(logged) > minBacklogAge; logged, job = logged.Add(covers), job+1 {
 			wait := max(0, b.Until(now, logged).Sub(now))
-			if now = now.Add(wait); wait > slack || now.Sub(logged) > time.Minute+slack || wait == 0 && covers > work {
-				t.Fatalf("loads of %v: number %d waits %v, and is %v old then", covers, load, wait, now.Sub(logged))
+			if now = now.Add(wait); wait > maxBacklogDelay || now.Sub(logged) > time.Minute+maxBacklogDelay || wait == 0 && covers > work {
+				t.Fatalf("jobs covering %v: job %d waits %v and is then %v old", covers, job, wait, now.Sub(logged))
 			}
 			now = now.Add(work)
 		}
 	}
 }
 
-func TestBacklogBegins(t *testing.T) {
+func TestBacklogDetection(t *testing.T) {
 	var b Backlog
 	now := time.Unix(1e9, 0)
 	for _, step := range []struct {
@@ -30,9 +30,9 @@ func TestBacklogBegins(t *testing.T) {
 	}{
 		{"a stream that keeps up", 0, time.Second, 0},
 		{"the source's clock is fast", 0, -time.Minute, 0},
-		{"a backlog", 0, time.Minute, slack},
-		{"it has grown", slack, 2 * time.Minute, 0},
-		{"another one, much later", time.Hour, 2 * time.Minute, slack},
+		{"a backlog", 0, time.Minute, maxBacklogDelay},
+		{"a backlog that has grown", maxBacklogDelay, 2 * time.Minute, 0},
+		{"a new backlog much later", time.Hour, 2 * time.Minute, maxBacklogDelay},
 	} {
 		now = now.Add(step.after)
 		if got := max(0, b.Until(now, now.Add(-step.age)).Sub(now)); got != step.want {

@@ -1,7 +1,6 @@
-// Package pace says how long a copy leaves a server to its other work: so long that this keeps most of the speed that it has without the copy. It takes that speed from what the
-// server does while the copy rests, which it does now and then for that alone. It also says how long a backlog of changes may be held up.
+// Package throttle decides how long a copy pauses so that the server's other workload keeps most of its throughput. It measures the baseline throughput during pauses, and occasionally pauses only to measure. It also limits how long a backlog of changes may be delayed.
 //
-// It knows no server and no clock.
+// The caller supplies all measurements and times.
 package pace
 
 import (
@@ -10,32 +9,31 @@ import (
 )
 
 const (
-	// Share is how much of its speed the other work is to keep.
-	Share = 0.85
-	// probeEvery is how long a copy works at most between two rests, steadyEvery that while the other work is no more than it was in the last ones, and probe how long such a rest is when nothing
-	// else wants one.
-	probeEvery, steadyEvery, probe = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
-	// chance is by how many standard deviations the statements that are counted in a rest may differ from their mean by chance alone. For requests that come independently one is the root of the count.
-	chance = 2
-	// enough is how many statements tell a rate to a tenth, and unsureEvery how long a copy works between two rests while it can't tell whether others suffer.
-	enough, unsureEvery = 400, 2 * time.Second
-	// least and most bound a rest.
-	least, most = 100 * time.Millisecond, 3 * time.Second
-	// mostRest is how much of its time the copy rests at most, so that it ends at all.
-	mostRest = 0.9
-	// fade is how much of an earlier measurement counts after the next one.
-	fade = 0.6
-	// quiet is how many statements in a second are too few to be measured.
-	quiet = 50
+	// TargetShare is the fraction of its baseline throughput that the other workload should keep.
+	TargetShare = 0.85
+	// probeInterval is the longest time between pauses. steadyProbeInterval applies instead while the workload does not exceed its baseline. probePause is the length of a pause taken only to measure.
+	probeInterval, steadyProbeInterval, probePause = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
+	// noiseSigmas is the number of standard deviations by which a statement count may vary by chance. For independent arrivals, one standard deviation is the square root of the count.
+	noiseSigmas = 2
+	// minSampleStatements is the count that determines a rate to within 10%. uncertainProbeInterval is the time between pauses while it is unclear whether the workload is affected.
+	minSampleStatements, uncertainProbeInterval = 400, 2 * time.Second
+	// minPause and maxPause bound the length of a pause.
+	minPause, maxPause = 100 * time.Millisecond, 3 * time.Second
+	// maxPauseFraction limits the fraction of time spent paused, so that the copy eventually finishes.
+	maxPauseFraction = 0.9
+	// decay is the weight that earlier samples keep when a new one is added.
+	decay = 0.6
+	// minMeasurableRate is the rate, in statements per second, below which the workload is too light to measure.
+	minMeasurableRate = 50
 )
 
-// rate is how fast statements were run, newer ones counting more.
+// rate is an exponentially weighted statement rate.
 type rate struct{ statements, seconds float64 }
 
-// add notes a measurement, after which so much of the earlier ones counts.
-func (r *rate) add(took time.Duration, statements uint64, keep float64) {
-	r.statements = r.statements*keep + float64(statements)
-	r.seconds = r.seconds*keep + took.Seconds()
+// add multiplies the earlier samples by weight and adds a new one.
+func (r *rate) add(elapsed time.Duration, statements uint64, weight float64) {
+	r.statements = r.statements*weight + float64(statements)
+	r.seconds = r.seconds*weight + elapsed.Seconds()
 }
 
 func (r *rate) perSecond() float64 {
@@ -45,55 +43,55 @@ func (r *rate) perSecond() float64 {
 	return r.statements / r.seconds
 }
 
-// doubt is by how many statements in a second the rate may be wrong.
-func (r *rate) doubt() float64 { return chance * math.Sqrt(r.statements) / r.seconds }
+// errorMargin returns the uncertainty of the rate, in statements per second.
+func (r *rate) errorMargin() float64 { return noiseSigmas * math.Sqrt(r.statements) / r.seconds }
 
-// Governor decides about rests. The zero value is ready.
-type Governor struct {
-	// busy is the speed of other work while the copy works, calm while it rests.
-	busy, calm rate
-	// since is how long the copy has worked since its last rest.
-	since time.Duration
+// Throttler decides when a copy pauses. The zero value is ready to use.
+type Throttler struct {
+	// loaded is the workload's rate while the copy runs, and baseline its rate while the copy is paused.
+	loaded, baseline rate
+	// sincePause is how long the copy has run since its last pause.
+	sincePause time.Duration
 }
 
-// Worked notes that the copy has worked for so long, while others had so many statements run, and returns how long to rest now: mostly not at all.
-func (g *Governor) Worked(took time.Duration, statements uint64) time.Duration {
-	g.busy.add(took, statements, fade)
-	g.since += took
-	rest := time.Duration(float64(g.since) * g.perWork())
+// RecordWork records a period of copying and the number of other statements executed in it. It returns how long to pause, usually 0.
+func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Duration {
+	t.loaded.add(elapsed, statements, decay)
+	t.sincePause += elapsed
+	pause := time.Duration(float64(t.sincePause) * t.pauseRatio())
 	switch {
-	case rest >= least:
-		return min(rest, most)
-	case g.calm.seconds == 0: // before it takes anything from others it must know what they have
-		return probe
-	case g.since >= unsureEvery && g.calm.perSecond() >= quiet && g.busy.perSecond() < Share*g.calm.perSecond():
-		return probe
-	case g.since >= steadyEvery, g.since >= probeEvery && g.busy.perSecond() > max(quiet, g.calm.perSecond()+g.calm.doubt()):
-		return probe
+	case pause >= minPause:
+		return min(pause, maxPause)
+	case t.baseline.seconds == 0: // measure the baseline first
+		return probePause
+	case t.sincePause >= uncertainProbeInterval && t.baseline.perSecond() >= minMeasurableRate && t.loaded.perSecond() < TargetShare*t.baseline.perSecond():
+		return probePause
+	case t.sincePause >= steadyProbeInterval, t.sincePause >= probeInterval && t.loaded.perSecond() > max(minMeasurableRate, t.baseline.perSecond()+t.baseline.errorMargin()):
+		return probePause
 	}
 	return 0
 }
 
-// perWork is how long to rest for each second of work.
-func (g *Governor) perWork() float64 {
-	calm, busy := g.calm.perSecond(), g.busy.perSecond()
-	if calm < quiet || busy >= min(Share*calm, calm-g.calm.doubt()) {
+// pauseRatio returns the seconds to pause per second of copying.
+func (t *Throttler) pauseRatio() float64 {
+	baseline, loaded := t.baseline.perSecond(), t.loaded.perSecond()
+	if baseline < minMeasurableRate || loaded >= min(TargetShare*baseline, baseline-t.baseline.errorMargin()) {
 		return 0
 	}
-	// The other work runs at busy for a part of the time and at calm for the rest.
-	part := min(mostRest, (Share*calm-busy)/(calm-busy))
-	return part / (1 - part)
+	// The workload runs at the baseline rate for this fraction of the time, and at the loaded rate otherwise.
+	fraction := min(maxPauseFraction, (TargetShare*baseline-loaded)/(baseline-loaded))
+	return fraction / (1 - fraction)
 }
 
-// Rested notes a rest.
-func (g *Governor) Rested(took time.Duration, statements uint64) {
-	// Few statements are added up until they say something, unless the other work has changed.
-	keep, expected := fade, g.calm.perSecond()*took.Seconds()
-	if n := float64(statements); g.calm.statements < enough {
-		if keep = 1; math.Abs(n-expected) > chance*math.Sqrt(max(n, expected)) {
-			keep = 0
+// RecordPause records a pause and the number of statements executed in it.
+func (t *Throttler) RecordPause(elapsed time.Duration, statements uint64) {
+	// Accumulate small samples until they are significant, unless the workload has changed.
+	weight, expected := decay, t.baseline.perSecond()*elapsed.Seconds()
+	if n := float64(statements); t.baseline.statements < minSampleStatements {
+		if weight = 1; math.Abs(n-expected) > noiseSigmas*math.Sqrt(max(n, expected)) {
+			weight = 0
 		}
 	}
-	g.calm.add(took, statements, keep)
-	g.since = 0
+	t.baseline.add(elapsed, statements, weight)
+	t.sincePause = 0
 }

@@ -1,8 +1,6 @@
-// Package binlog reads binary log files: where in a file which transaction is, what had happened before the file began, and
-// whether its server closed it. It reads the frames of events and the events that name transactions, of both families.
+// Package binlog scans MySQL and MariaDB binlog files. It reports the offsets of transactions, the GTIDs that precede a file, and whether the server closed the file cleanly.
 //
-// It does not decode rows, opens no file, speaks to no server, and takes no encrypted file. The format is that of the
-// servers' own documentation of their replication protocol.
+// It parses only event headers and GTID events, as described in the servers' replication protocol documentation. It does not decode rows or support encrypted files.
 package binlog
 
 import (
@@ -15,11 +13,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// Errors by which callers decide.
+// Sentinel errors.
 var (
-	// ErrFormat says that it is no binary log file, or a damaged one.
+	// ErrFormat indicates that the file is corrupt or is not a binlog.
 	ErrFormat = errors.New("not a readable binary log")
-	// ErrEncrypted says that the file is encrypted.
+	// ErrEncrypted indicates that the file is encrypted.
 	ErrEncrypted = errors.New("the binary log is encrypted")
 )
 
@@ -27,14 +25,14 @@ const (
 	magic          = "\xfebin"
 	encryptedMagic = "\xfdbin"
 	headerSize     = 19
-	// maxHead bounds the events that stand before a file's first transaction, in bytes: lists of GTIDs.
-	maxHead = gtid.MaxText
-	// flagInUse stands in the first event of a file that its server has not closed.
-	flagInUse = 1
-	checksum  = 4
+	// maxHeadEventSize limits the size in bytes of the events before a file's first transaction, which contain GTID lists.
+	maxHeadEventSize = gtid.MaxText
+	// flagInUse is set in the first event of a file until the server closes the file.
+	flagInUse    = 1
+	checksumSize = 4
 )
 
-// Types of events that are looked at.
+// Event types that this package inspects.
 const (
 	typeStop          = 3
 	typeRotate        = 4
@@ -46,27 +44,26 @@ const (
 	typeEncryption    = 164 // MariaDB
 )
 
-// Head is what a file says about itself before its first transaction.
+// Head holds the metadata that precedes the first transaction of a binlog file.
 type Head struct {
-	// InUse says that the server has not closed the file: it writes to it, or it died.
+	// InUse is true if the server has not closed the file, because it is still writing to it or has crashed.
 	InUse bool
-	// Before is what had been logged before the file began. Of MySQL it is the whole set of transactions.
+	// Before is the GTID set of all transactions logged before this file (MySQL only).
 	Before gtid.Set
-	// State is the same of MariaDB: the last transaction of each server in each domain, in the server's order, the newest of
-	// a domain last.
+	// State is the MariaDB equivalent of Before: the last GTID of each server in each domain. The entries are in the server's order, with the newest of each domain last.
 	State []gtid.Triple
-	// End is where the event that describes the format ends: with what stands before that, transactions can be read.
+	// End is the end offset of the format description event. The bytes before it are sufficient to decode the file's transactions.
 	End int64
 }
 
-// Transaction is where a transaction is in a file.
+// Transaction is the location of a transaction in a binlog file.
 type Transaction struct {
 	GTID gtid.Triple
-	// Start is the offset of its first byte, End that after its last one.
+	// Start and End delimit the byte range [Start, End).
 	Start, End int64
 }
 
-// event is the frame of an event.
+// event is an event header together with its file offset.
 type event struct {
 	kind   byte
 	server uint32
@@ -77,13 +74,13 @@ type event struct {
 
 func (e event) end() int64 { return e.start + int64(e.size) }
 
-// reader reads events one after the other.
+// reader reads events sequentially.
 type reader struct {
 	r      *bufio.Reader
-	at     int64
+	offset int64
 	events int
-	// sums says that each event ends with a checksum.
-	sums bool
+	// hasChecksums is true if each event ends with a checksum.
+	hasChecksums bool
 }
 
 func newReader(r io.Reader) (*reader, error) {
@@ -94,14 +91,14 @@ func newReader(r io.Reader) (*reader, error) {
 	}
 	switch string(head[:]) {
 	case magic:
-		return &reader{r: br, at: int64(len(magic))}, nil
+		return &reader{r: br, offset: int64(len(magic))}, nil
 	case encryptedMagic:
 		return nil, ErrEncrypted
 	}
-	return nil, fmt.Errorf("it begins with %x: %w", head, ErrFormat)
+	return nil, fmt.Errorf("invalid magic number %x: %w", head, ErrFormat)
 }
 
-// next reads the frame of the next event; io.EOF after the last complete one, as a server that died leaves it.
+// next returns the header of the next event without consuming it. It returns io.EOF if no complete header remains, which includes a file truncated by a crash.
 func (r *reader) next() (event, error) {
 	b, err := r.r.Peek(headerSize)
 	if err != nil {
@@ -109,13 +106,13 @@ func (r *reader) next() (event, error) {
 	}
 	e := event{
 		kind: b[4], server: binary.LittleEndian.Uint32(b[5:]), size: binary.LittleEndian.Uint32(b[9:]),
-		flags: binary.LittleEndian.Uint16(b[17:]), start: r.at,
+		flags: binary.LittleEndian.Uint16(b[17:]), start: r.offset,
 	}
 	if e.size < headerSize {
-		return event{}, fmt.Errorf("an event of %d bytes at %d: %w", e.size, r.at, ErrFormat)
+		return event{}, fmt.Errorf("invalid event size %d at offset %d: %w", e.size, r.offset, ErrFormat)
 	}
 	if r.events++; r.events == 1 && e.kind != typeFormat {
-		return event{}, fmt.Errorf("its first event is of type %d: %w", e.kind, ErrFormat)
+		return event{}, fmt.Errorf("first event has unexpected type %d: %w", e.kind, ErrFormat)
 	}
 	if e.kind == typeEncryption {
 		return event{}, ErrEncrypted
@@ -123,45 +120,45 @@ func (r *reader) next() (event, error) {
 	return e, nil
 }
 
-// body reads the whole event and returns what is between its header and its checksum.
+// body consumes the event and returns the bytes between its header and its checksum.
 func (r *reader) body(e event) ([]byte, error) {
-	if e.size > maxHead {
-		return nil, fmt.Errorf("an event of type %d has %d bytes at %d: %w", e.kind, e.size, e.start, ErrFormat)
+	if e.size > maxHeadEventSize {
+		return nil, fmt.Errorf("event of type %d is too large (%d bytes) at offset %d: %w", e.kind, e.size, e.start, ErrFormat)
 	}
 	b := make([]byte, e.size)
 	n, err := io.ReadFull(r.r, b)
-	r.at += int64(n)
+	r.offset += int64(n)
 	if err != nil {
 		return nil, io.EOF
 	}
 	b = b[headerSize:]
 	if e.kind == typeFormat {
-		// It always has room for a checksum; the byte before that says whether there are any.
-		if len(b) < checksum+1 {
-			return nil, fmt.Errorf("the event that describes the format has %d bytes: %w", len(b), ErrFormat)
+		// The format description event always has a checksum field. The byte before it indicates whether checksums are enabled.
+		if len(b) < checksumSize+1 {
+			return nil, fmt.Errorf("format description event is too short (%d bytes): %w", len(b), ErrFormat)
 		}
-		r.sums = b[len(b)-checksum-1] == 1
+		r.hasChecksums = b[len(b)-checksumSize-1] == 1
 	}
-	if r.sums || e.kind == typeFormat {
-		if len(b) < checksum {
-			return nil, fmt.Errorf("an event at %d has no room for its checksum: %w", e.start, ErrFormat)
+	if r.hasChecksums || e.kind == typeFormat {
+		if len(b) < checksumSize {
+			return nil, fmt.Errorf("event at offset %d is too short for a checksum: %w", e.start, ErrFormat)
 		}
-		b = b[:len(b)-checksum]
+		b = b[:len(b)-checksumSize]
 	}
 	return b, nil
 }
 
-// skip passes over the whole event; io.EOF if the file ends within it.
+// skip discards the event. It returns io.EOF if the event is truncated.
 func (r *reader) skip(e event) error {
 	n, err := io.CopyN(io.Discard, r.r, int64(e.size))
-	r.at += n
+	r.offset += n
 	if err != nil {
 		return io.EOF
 	}
 	return nil
 }
 
-// ReadHead reads what stands before the first transaction of a file.
+// ReadHead reads the events that precede the first transaction of a file.
 func ReadHead(file io.Reader) (Head, error) {
 	var h Head
 	r, err := newReader(file)
@@ -193,39 +190,39 @@ func ReadHead(file io.Reader) (Head, error) {
 		if err != nil {
 			return h, err
 		}
-		if err := h.take(e, body); err != nil {
+		if err := h.addEvent(e, body); err != nil {
 			return h, err
 		}
 	}
 	if h.End == 0 {
-		return h, fmt.Errorf("the event that describes the format is missing: %w", ErrFormat)
+		return h, fmt.Errorf("format description event is missing: %w", ErrFormat)
 	}
 	return h, nil
 }
 
-func (h *Head) take(e event, body []byte) (err error) {
+func (h *Head) addEvent(e event, body []byte) (err error) {
 	switch e.kind {
 	case typeFormat:
 		h.InUse, h.End = e.flags&flagInUse != 0, e.end()
 	case typePreviousGTIDs:
 		if h.Before, err = gtid.ParseBinary(body); err != nil {
-			return fmt.Errorf("read the transactions before the file: %w", err)
+			return fmt.Errorf("parse Previous_gtids event: %w", err)
 		}
 	case typeGTIDList:
-		h.State, err = parseList(body)
+		h.State, err = parseGTIDList(body)
 	}
 	return err
 }
 
-// parseList reads MariaDB's list: a count of 28 bits, four bits of flags, and 16 bytes for each transaction.
-func parseList(b []byte) ([]gtid.Triple, error) {
+// parseGTIDList parses a MariaDB Gtid_list event: a 28-bit count, four flag bits, and 16 bytes per GTID.
+func parseGTIDList(b []byte) ([]gtid.Triple, error) {
 	if len(b) < 4 {
-		return nil, fmt.Errorf("a list of transactions of %d bytes: %w", len(b), ErrFormat)
+		return nil, fmt.Errorf("GTID list event is too short (%d bytes): %w", len(b), ErrFormat)
 	}
 	n := int(binary.LittleEndian.Uint32(b) & (1<<28 - 1))
 	b = b[4:]
 	if len(b)/16 < n {
-		return nil, fmt.Errorf("a list of %d transactions in %d bytes: %w", n, len(b), ErrFormat)
+		return nil, fmt.Errorf("GTID list event declares %d entries but has only %d bytes: %w", n, len(b), ErrFormat)
 	}
 	out := make([]gtid.Triple, n)
 	for i := range out {
@@ -235,15 +232,14 @@ func parseList(b []byte) ([]gtid.Triple, error) {
 	return out, nil
 }
 
-// Transactions lists MariaDB's transactions of a file that begin at from or later. The last one ends with the last complete
-// event, so that a transaction which its server did not get to write whole is cut short.
+// Transactions lists the transactions in a MariaDB binlog file that start at or after offset from. A partially written final transaction ends at its last complete event.
 func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 	r, err := newReader(file)
 	if err != nil {
 		return nil, err
 	}
 	var out []Transaction
-	open := false // the last of out has not ended
+	open := false // the last transaction in out has not ended
 	for {
 		e, err := r.next()
 		if errors.Is(err, io.EOF) {
@@ -268,7 +264,7 @@ func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 				continue
 			}
 			if len(body) < 13 {
-				return out, fmt.Errorf("the name of a transaction at %d has %d bytes: %w", e.start, len(body), ErrFormat)
+				return out, fmt.Errorf("GTID event at offset %d is too short (%d bytes): %w", e.start, len(body), ErrFormat)
 			}
 			id := gtid.Triple{Domain: binary.LittleEndian.Uint32(body[8:]), Server: e.server, Seq: binary.LittleEndian.Uint64(body)}
 			out = append(out, Transaction{GTID: id, Start: e.start, End: e.end()})
@@ -285,8 +281,8 @@ func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 	}
 }
 
-// Gap is the frame of an event of size bytes that says nothing, whatever follows the frame in it: it stands for what was left out of a file.
-func Gap(size uint32) []byte {
+// PaddingHeader returns the header of an event of size bytes whose body readers ignore. Such an event replaces a range omitted from a file.
+func PaddingHeader(size uint32) []byte {
 	b := make([]byte, headerSize)
 	b[4] = typeStop
 	binary.LittleEndian.PutUint32(b[9:], size)

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestRealFiles reads the files of real servers: what stands in them must be what the servers say.
+// TestRealFiles checks that the metadata read from real binlog files matches what the servers report.
 func TestRealFiles(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx := t.Context()
@@ -23,7 +23,7 @@ func TestRealFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		ask := func(sql string) string {
+		query := func(sql string) string {
 			_, rows, err := conn.QueryAll(ctx, sql)
 			if err != nil {
 				t.Fatal(err)
@@ -42,14 +42,14 @@ func TestRealFiles(t *testing.T) {
 		if first.InUse || !second.InUse {
 			t.Errorf("in use: %v and %v", first.InUse, second.InUse)
 		}
-		if s.Family == servers.MySQL {
-			executed, err := gtid.ParseSet(ask("SELECT @@GLOBAL.gtid_executed"))
+		if s.Flavor == servers.MySQL {
+			executed, err := gtid.ParseSet(query("SELECT @@GLOBAL.gtid_executed"))
 			if err != nil || !first.Before.Empty() || second.Before.Count() != executed.Count()-2 || !executed.Contains(second.Before) {
 				t.Errorf("before: %v and %v of %v (%v)", first.Before, second.Before, executed, err)
 			}
 			return
 		}
-		state, err := gtid.ParseTriples(ask("SELECT @@GLOBAL.gtid_binlog_state"))
+		state, err := gtid.ParseTriples(query("SELECT @@GLOBAL.gtid_binlog_state"))
 		if err != nil || len(state) != 1 || len(first.State) != 0 || len(second.State) != 1 || second.State[0].Seq != state[0].Seq-2 {
 			t.Fatalf("before: %v and %v of %v (%v)", first.State, second.State, state, err)
 		}
@@ -65,7 +65,7 @@ func TestRealFiles(t *testing.T) {
 		if err != nil || len(later) != 1 || later[0] != list[1] {
 			t.Errorf("transactions after the first: %v, %v", later, err)
 		}
-		// A server that died may have left a file that ends anywhere. Most of this one is one row, in which ends are far between.
+		// A crash can truncate the file at any offset. Most of this file is a single row, so offsets in the middle are only sampled.
 		const every, stride = 1 << 10, 997
 		for n := 0; n < len(content); n++ {
 			if n > every && n+stride < len(content)-every {
@@ -98,7 +98,7 @@ func head(t *testing.T, dir, name string) binlog.Head {
 	return h
 }
 
-// event makes an event without a checksum.
+// event builds an event without a checksum.
 func event(kind byte, body ...byte) []byte {
 	b := make([]byte, 19, 19+len(body))
 	b[4] = kind
@@ -106,7 +106,7 @@ func event(kind byte, body ...byte) []byte {
 	return append(b, body...)
 }
 
-// format is the first event of a file whose events have no checksums.
+// format builds a format description event with checksums disabled.
 func format() []byte { return event(15, make([]byte, 5)...) }
 
 func TestBadFiles(t *testing.T) {
@@ -116,17 +116,17 @@ func TestBadFiles(t *testing.T) {
 		file []byte
 		want error
 	}{
-		"empty":                    {nil, binlog.ErrFormat},
-		"something else":           {[]byte("PK\x03\x04 and more"), binlog.ErrFormat},
-		"nothing but the magic":    {magic, binlog.ErrFormat},
-		"encrypted by MySQL":       {[]byte("\xfdbin"), binlog.ErrEncrypted},
-		"encrypted by MariaDB":     {join(magic, format(), event(164)), binlog.ErrEncrypted},
-		"begins with another":      {join(magic, event(2)), binlog.ErrFormat},
-		"an event without a size":  {join(magic, format(), make([]byte, 19)), binlog.ErrFormat},
-		"a short format":           {join(magic, event(15, 0)), binlog.ErrFormat},
-		"a list without a count":   {join(magic, format(), event(163, 1)), binlog.ErrFormat},
-		"a list longer than it is": {join(magic, format(), event(163, 2, 0, 0, 0, 9)), binlog.ErrFormat},
-		"a set that is none":       {join(magic, format(), event(35, 9)), gtid.ErrSyntax},
+		"empty":                     {nil, binlog.ErrFormat},
+		"not a binlog":              {[]byte("PK\x03\x04 and more"), binlog.ErrFormat},
+		"magic number only":         {magic, binlog.ErrFormat},
+		"encrypted by MySQL":        {[]byte("\xfdbin"), binlog.ErrEncrypted},
+		"encrypted by MariaDB":      {join(magic, format(), event(164)), binlog.ErrEncrypted},
+		"wrong first event":         {join(magic, event(2)), binlog.ErrFormat},
+		"zero event size":           {join(magic, format(), make([]byte, 19)), binlog.ErrFormat},
+		"short format description":  {join(magic, event(15, 0)), binlog.ErrFormat},
+		"GTID list without a count": {join(magic, format(), event(163, 1)), binlog.ErrFormat},
+		"truncated GTID list":       {join(magic, format(), event(163, 2, 0, 0, 0, 9)), binlog.ErrFormat},
+		"invalid GTID set":          {join(magic, format(), event(35, 9)), gtid.ErrSyntax},
 	} {
 		if h, err := binlog.ReadHead(bytes.NewReader(tt.file)); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %+v, error %v, want %v", name, h, err, tt.want)
@@ -138,7 +138,7 @@ func FuzzTransactions(f *testing.F) {
 	f.Add([]byte("\xfebin"))
 	f.Add(bytes.Join([][]byte{[]byte("\xfebin"), format(), event(162, make([]byte, 13)...), event(16, make([]byte, 8)...), event(3)}, nil))
 	f.Fuzz(func(t *testing.T, file []byte) {
-		_, _ = binlog.ReadHead(bytes.NewReader(file)) // it must return
+		_, _ = binlog.ReadHead(bytes.NewReader(file)) // must not panic or hang
 		list, _ := binlog.Transactions(bytes.NewReader(file), 0)
 		for i, tr := range list {
 			if tr.Start >= tr.End || tr.End > int64(len(file)) || i > 0 && tr.Start < list[i-1].End {

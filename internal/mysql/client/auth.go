@@ -7,29 +7,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// First bytes of packets while authenticating.
+// Packet headers and status bytes used during authentication.
 const (
 	authOK     = 0x00
 	authMore   = 0x01
 	authSwitch = 0xfe
 	authErr    = 0xff
 
-	sha2Fast   = 0x03 // the server's cache knew the password
-	sha2Full   = 0x04 // it wants the clear password
-	sha2GetKey = 0x02 // we want its public key
+	sha2Fast   = 0x03 // fast authentication succeeded
+	sha2Full   = 0x04 // the server requires full authentication
+	sha2GetKey = 0x02 // the client requests the server's public key
 )
 
-// auth is one run of authentication.
+// auth holds the state of one authentication exchange.
 type auth struct {
-	c        *Conn
-	password string
-	plugin   string
-	nonce    []byte
-	asked    bool // for the server's public key
+	c            *Conn
+	password     string
+	plugin       string
+	nonce        []byte
+	keyRequested bool // waiting for the server's public key
 }
 
-// answer makes the response of the current plugin to the current nonce.
-func (a *auth) answer() ([]byte, error) {
+// response computes the current plugin's response to the current nonce.
+func (a *auth) response() ([]byte, error) {
 	switch a.plugin {
 	case wire.PluginNative:
 		return wire.ScrambleNative(a.password, a.nonce), nil
@@ -38,29 +38,28 @@ func (a *auth) answer() ([]byte, error) {
 	case wire.PluginEd25519:
 		return wire.SignEd25519(a.password, a.nonce), nil
 	case wire.PluginSHA256:
-		// Without TLS the key must be asked for first.
+		// Without TLS, the client must request the public key first.
 		if a.password == "" || a.clearAllowed() {
 			return []byte(a.password + "\x00"), nil
 		}
 		return []byte{1}, nil
 	case wire.PluginClear:
 		if !a.clearAllowed() {
-			return nil, errors.New("the server asks for the clear password, which is only sent over TLS or a unix socket")
+			return nil, errors.New("the server requested a cleartext password, which is only sent over TLS or a unix socket")
 		}
 		return []byte(a.password + "\x00"), nil
 	}
-	return nil, fmt.Errorf("the server asks for the authentication plugin %q, which is not supported; "+
-		"give the user a password of caching_sha2_password, mysql_native_password or ed25519", a.plugin)
+	return nil, fmt.Errorf("authentication plugin %q is not supported; change the user to caching_sha2_password, mysql_native_password or ed25519", a.plugin)
 }
 
-// clearAllowed says whether nobody can listen.
+// clearAllowed reports whether the transport is secure enough for a cleartext password.
 func (a *auth) clearAllowed() bool {
 	return a.c.unix || a.c.tls
 }
 
-// finish goes on until the server admits or refuses us.
+// finish continues the exchange until the server accepts or rejects the login.
 func (a *auth) finish() error {
-	for range maxFirstPackets {
+	for range maxAuthPackets {
 		p, err := a.c.w.ReadPacket()
 		if err != nil {
 			return fmt.Errorf("authentication: %w", err)
@@ -83,7 +82,7 @@ func (a *auth) finish() error {
 		case authSwitch:
 			err = a.switchPlugin(p)
 		case authMore:
-			err = a.more(p[1:])
+			err = a.handleMoreData(p[1:])
 		default:
 			err = fmt.Errorf("authentication: %w", wire.ErrMalformed)
 		}
@@ -91,7 +90,7 @@ func (a *auth) finish() error {
 			return err
 		}
 	}
-	return errors.New("authentication: the server does not come to an end")
+	return errors.New("authentication: the server sent too many packets")
 }
 
 func (a *auth) switchPlugin(p []byte) error {
@@ -99,33 +98,33 @@ func (a *auth) switchPlugin(p []byte) error {
 	if a.plugin, a.nonce, err = wire.ParseAuthSwitch(p); err != nil {
 		return err
 	}
-	answer, err := a.answer()
+	response, err := a.response()
 	if err != nil {
 		return err
 	}
-	return a.c.send(answer)
+	return a.c.send(response)
 }
 
-// more answers the second part of the sha2 plugins.
-func (a *auth) more(data []byte) error {
+// handleMoreData handles an AuthMoreData packet of caching_sha2_password or sha256_password.
+func (a *auth) handleMoreData(data []byte) error {
 	switch {
-	case a.asked, a.plugin == wire.PluginSHA256:
+	case a.keyRequested, a.plugin == wire.PluginSHA256:
 		key, err := wire.ParsePublicKey(data)
 		if err != nil {
 			return err
 		}
-		a.asked = false
+		a.keyRequested = false
 		enc, err := wire.EncryptPassword(a.password, a.nonce, key)
 		if err != nil {
 			return fmt.Errorf("encrypt the password: %w", err)
 		}
 		return a.c.send(enc)
 	case a.plugin != wire.PluginSHA2 || len(data) != 1:
-		return fmt.Errorf("authentication by %s: %w", a.plugin, wire.ErrMalformed)
+		return fmt.Errorf("authentication with %s: %w", a.plugin, wire.ErrMalformed)
 	case data[0] == sha2Fast:
 		return nil
 	case data[0] != sha2Full:
-		return fmt.Errorf("authentication by %s: %w", a.plugin, wire.ErrMalformed)
+		return fmt.Errorf("authentication with %s: %w", a.plugin, wire.ErrMalformed)
 	case a.clearAllowed():
 		return a.c.send([]byte(a.password + "\x00"))
 	case a.c.cfg.ServerKey != nil:
@@ -135,7 +134,7 @@ func (a *auth) more(data []byte) error {
 		}
 		return a.c.send(enc)
 	default:
-		a.asked = true
+		a.keyRequested = true
 		return a.c.send([]byte{sha2GetKey})
 	}
 }

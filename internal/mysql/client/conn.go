@@ -10,8 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Conn is a connection to one server, for one goroutine at a time; only Close may
-// come from another.
+// Conn is a connection to one server. It is not safe for concurrent use, except where a method documents otherwise.
 type Conn struct {
 	w        *wire.Conn
 	cfg      Config
@@ -24,50 +23,48 @@ type Conn struct {
 	busy     bool // a Rows is open
 }
 
-// ErrBusy says that the rows of the query before were not read to their end or closed.
-var ErrBusy = errors.New("the result of the query before is still open; close it first")
+// ErrBusy indicates that the previous query's Rows has been neither fully read nor closed.
+var ErrBusy = errors.New("the result of the previous query is still open; close it first")
 
-// Wire returns the connection's packets, for forwarding. Whoever uses it must leave
-// the connection between two commands.
+// Wire returns the underlying packet connection for forwarding. The caller must not leave a command in progress on it.
 func (c *Conn) Wire() *wire.Conn { return c.w }
 
-// Caps returns what the connection speaks.
+// Caps returns the negotiated capabilities.
 func (c *Conn) Caps() wire.Capability { return c.caps }
 
-// ServerVersion returns the version string of the greeting, as it came.
+// ServerVersion returns the unmodified version string from the server's greeting.
 func (c *Conn) ServerVersion() string { return c.greeting.Version }
 
-// IsMariaDB says whether the server is a MariaDB.
+// IsMariaDB reports whether the server is MariaDB.
 func (c *Conn) IsMariaDB() bool { return isMariaDB(&c.greeting) }
 
-// ConnectionID is the server's id of the connection, for KILL.
+// ConnectionID returns the server's ID for this connection, as used by KILL.
 func (c *Conn) ConnectionID() uint32 { return c.greeting.ConnID }
 
 // Status returns the status flags of the last OK or EOF.
 func (c *Conn) Status() uint16 { return c.status }
 
-// Broken says whether the connection failed and can only be closed.
+// Broken reports whether the connection has failed and can only be closed.
 func (c *Conn) Broken() bool { return c.broken }
 
-// Close says good-bye and closes the connection.
+// Close sends COM_QUIT and closes the connection.
 func (c *Conn) Close() error {
 	if !c.broken && !c.busy {
 		c.w.SetSeq(0)
-		// Whether the server hears it does not matter: the socket is closed anyway.
+		// Ignore errors, because the socket is about to be closed.
 		_ = c.send([]byte{wire.ComQuit})
 	}
 	c.broken = true
 	return c.w.Close()
 }
 
-// Kill closes the socket at once; it may be called while another goroutine waits.
+// Kill closes the socket immediately. It may be called while another goroutine is blocked on the connection.
 func (c *Conn) Kill() error { return c.w.Close() }
 
-// Silence lets no further command be sent, while the answer to one that was sent can still be read; it may be called while
-// another goroutine waits.
-func (c *Conn) Silence() error { return c.w.CloseWrite() }
+// CloseWrite prevents further commands from being sent. The response to a command already sent can still be read. It may be called while another goroutine is blocked on the connection.
+func (c *Conn) CloseWrite() error { return c.w.CloseWrite() }
 
-// call is one exchange: it watches the context until end.
+// call is one command and its response. It watches the context until end is called.
 type call struct {
 	c    *Conn
 	ctx  context.Context
@@ -97,8 +94,7 @@ func (c *Conn) begin(ctx context.Context, command byte, body ...[]byte) (*call, 
 	return k, nil
 }
 
-// end stops watching the context. It reports the context's error if that has closed
-// the connection meanwhile.
+// end stops watching the context. It returns the context's error if cancellation has closed the connection.
 func (k *call) end() error {
 	k.c.w.Release()
 	if k.stop != nil && !k.stop() {
@@ -118,7 +114,7 @@ func (k *call) fail(err error) error {
 	return err
 }
 
-// read reads a packet. A *wire.MySQLError is the server's answer, and the end of it.
+// read reads a packet. An ERR packet is returned as a *wire.MySQLError and ends the response.
 func (k *call) read() ([]byte, error) {
 	for {
 		p, err := k.c.w.ReadPacket()
@@ -126,7 +122,7 @@ func (k *call) read() ([]byte, error) {
 			err = wire.ErrMalformed
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read answer: %w", err)
+			return nil, fmt.Errorf("read response: %w", err)
 		}
 		if wire.IsProgress(p) {
 			continue
@@ -142,8 +138,7 @@ func (k *call) read() ([]byte, error) {
 	}
 }
 
-// done ends the exchange with what it came to: a server's error leaves the
-// connection as it was.
+// done ends the exchange with the result err. An error returned by the server leaves the connection usable.
 func (k *call) done(err error) error {
 	var e *wire.MySQLError
 	if err != nil && !errors.As(err, &e) {
@@ -155,8 +150,8 @@ func (k *call) done(err error) error {
 	return err
 }
 
-// simple sends a command whose answer is one OK, EOF or ERR.
-func (c *Conn) simple(ctx context.Context, command byte, body ...[]byte) (wire.OK, error) {
+// simpleCommand sends a command whose response is a single OK, EOF or ERR packet.
+func (c *Conn) simpleCommand(ctx context.Context, command byte, body ...[]byte) (wire.OK, error) {
 	k, err := c.begin(ctx, command, body...)
 	if err != nil {
 		return wire.OK{}, err
@@ -179,43 +174,40 @@ func (k *call) ok() (wire.OK, error) {
 	return ok, nil
 }
 
-// Ping asks the server whether it lives.
+// Ping checks that the server is responding.
 func (c *Conn) Ping(ctx context.Context) error {
-	_, err := c.simple(ctx, wire.ComPing)
+	_, err := c.simpleCommand(ctx, wire.ComPing)
 	return err
 }
 
 // InitDB changes the default database.
 func (c *Conn) InitDB(ctx context.Context, db string) error {
-	_, err := c.simple(ctx, wire.ComInitDB, []byte(db))
+	_, err := c.simpleCommand(ctx, wire.ComInitDB, []byte(db))
 	return err
 }
 
-// ResetConnection resets the session: transaction, variables, temporary tables,
-// prepared statements. MySQL then has the server's default character set, MariaDB
-// that of the login.
+// ResetConnection resets the session's transaction, variables, temporary tables and prepared statements. MySQL reverts to the server's default character set, and MariaDB to the one from the handshake.
 func (c *Conn) ResetConnection(ctx context.Context) error {
-	_, err := c.simple(ctx, wire.ComResetConnection)
+	_, err := c.simpleCommand(ctx, wire.ComResetConnection)
 	return err
 }
 
 // SetOption switches multi-statements on or off, see wire.OptionMultiStatementsOn.
 func (c *Conn) SetOption(ctx context.Context, option uint16) error {
-	_, err := c.simple(ctx, wire.ComSetOption, []byte{byte(option), byte(option >> 8)})
+	_, err := c.simpleCommand(ctx, wire.ComSetOption, []byte{byte(option), byte(option >> 8)})
 	return err
 }
 
-// ChangeUser logs in again on the same connection, as somebody else, and resets the
-// session. After an error the connection is broken: the server closes it.
+// ChangeUser authenticates as another user on the same connection and resets the session. After an error the connection is broken, because the server closes it.
 func (c *Conn) ChangeUser(ctx context.Context, user, password, database string) error {
 	a := auth{c: c, password: password, plugin: c.greeting.Plugin, nonce: c.greeting.Nonce}
 	h := &wire.HandshakeResponse{
 		Caps: c.caps, Charset: c.cfg.Charset, User: user, Database: database, Attrs: c.cfg.Attrs,
 	}
 	var err error
-	if h.Auth, err = a.answer(); err != nil || len(h.Auth) > 250 {
+	if h.Auth, err = a.response(); err != nil || len(h.Auth) > 250 {
 		a.plugin = wire.PluginNative
-		h.Auth, _ = a.answer()
+		h.Auth, _ = a.response()
 	}
 	h.Plugin = a.plugin
 	command := wire.AppendChangeUser(nil, h)
@@ -230,7 +222,7 @@ func (c *Conn) ChangeUser(ctx context.Context, user, password, database string) 
 	return k.done(nil)
 }
 
-// Statistics returns the server's line of statistics.
+// Statistics returns the server's response to COM_STATISTICS.
 func (c *Conn) Statistics(ctx context.Context) (string, error) {
 	k, err := c.begin(ctx, wire.ComStatistics)
 	if err != nil {
@@ -241,8 +233,7 @@ func (c *Conn) Statistics(ctx context.Context) (string, error) {
 	return text, k.done(err)
 }
 
-// FieldList returns the columns of a table whose names match a wildcard; the
-// command is gone from newer servers.
+// FieldList returns the columns of a table whose names match a wildcard. Newer servers no longer support COM_FIELD_LIST.
 func (c *Conn) FieldList(ctx context.Context, table, wildcard string) ([]wire.Column, error) {
 	k, err := c.begin(ctx, wire.ComFieldList, []byte(table), []byte{0}, []byte(wildcard))
 	if err != nil {
@@ -265,20 +256,20 @@ func (c *Conn) FieldList(ctx context.Context, table, wildcard string) ([]wire.Co
 	}
 }
 
-// sendFile answers a server's request for a file.
+// sendFile responds to a LOCAL INFILE request.
 func (k *call) sendFile(request []byte) error {
 	name := string(request[1:])
 	if k.c.cfg.LocalInfile == nil {
-		return k.noFile(fmt.Errorf("the server asks for the file %q, and no handler for LOAD DATA LOCAL is set", name))
+		return k.rejectFileRequest(fmt.Errorf("the server requested file %q, but no handler for LOAD DATA LOCAL is set", name))
 	}
 	f, err := k.c.cfg.LocalInfile(name)
 	if err != nil {
-		return k.noFile(fmt.Errorf("open %q for LOAD DATA LOCAL: %w", name, err))
+		return k.rejectFileRequest(fmt.Errorf("open %q for LOAD DATA LOCAL: %w", name, err))
 	}
 	defer f.Close()
 	if err := k.c.w.SendFile(f); err != nil {
 		if errors.Is(err, wire.ErrSource) {
-			// What was sent is loaded: only a broken connection makes the server roll back.
+			// The server would load the partial file. Only breaking the connection makes it roll back.
 			return fmt.Errorf("read %q for LOAD DATA LOCAL: %w", name, err)
 		}
 		return err
@@ -286,21 +277,21 @@ func (k *call) sendFile(request []byte) error {
 	return nil
 }
 
-// noFile sends no bytes, takes the server's answer to that, and returns err.
-func (k *call) noFile(err error) error {
+// rejectFileRequest sends an empty file, consumes the server's response and returns err.
+func (k *call) rejectFileRequest(err error) error {
 	if e := k.c.w.SendFile(strings.NewReader("")); e != nil {
 		return e
 	}
 	if _, e := k.read(); e != nil {
-		var my *wire.MySQLError
-		if !errors.As(e, &my) {
+		var mysqlErr *wire.MySQLError
+		if !errors.As(e, &mysqlErr) {
 			return e
 		}
 	}
 	return &noFileError{err}
 }
 
-// noFileError is an error of ours after which the connection is in order.
+// noFileError is a client-side error that leaves the connection usable.
 type noFileError struct{ err error }
 
 func (e *noFileError) Error() string { return e.err.Error() }

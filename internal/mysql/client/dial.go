@@ -15,18 +15,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Config says where to connect, as whom, and what to speak.
+// Config holds the address, credentials and protocol options of a connection.
 type Config struct {
 	Network string // "tcp" (the default) or "unix"
 	Addr    string // HOST:PORT, or the path of a socket
-	// Socket is the path of the Unix socket of the server that listens on Addr's port on this machine. It is tried first;
-	// Addr is used when nothing answers there, or another server does.
+	// Socket is the Unix socket path of the local server that listens on Addr's port. Dial tries it first, and falls back to Addr if that fails or reaches a different server.
 	Socket   string
 	User     string
 	Password string
 	Database string
 
-	// Capabilities that are asked for if the server offers them.
+	// Capabilities to request if the server offers them.
 
 	DeprecateEOF    bool
 	FoundRows       bool
@@ -35,22 +34,20 @@ type Config struct {
 	LocalFiles      bool
 	QueryAttributes bool // MySQL only
 	IgnoreSpace     bool
-	Compress        bool // by zlib; not worth its time on a fast network
+	Compress        bool // zlib; not worthwhile on a fast network
 
-	// TLS, if set, is required of the server.
+	// TLS, if set, makes TLS mandatory.
 	TLS *tls.Config
-	// Charset is the collation id of the login; 0 means 45 (utf8mb4_general_ci), which
-	// all servers know.
+	// Charset is the collation ID sent in the handshake. The default is 45 (utf8mb4_general_ci), which all servers support.
 	Charset uint8
-	// InitSQL is run, statement by statement, after the login.
+	// InitSQL lists statements to run in order after login.
 	InitSQL []string
-	// ConnectTimeout limits dialling, login and InitSQL; 0 means 10 s.
+	// ConnectTimeout limits the total time for dialing, login and InitSQL. The default is 10s.
 	ConnectTimeout time.Duration
-	// MaxPacket limits a packet from the server, in bytes; 0 means 1 GiB, the most a
-	// server can be set to.
+	// MaxPacket limits the size in bytes of a packet from the server. The default is 1 GiB, the upper limit of max_allowed_packet.
 	MaxPacket int
 	Attrs     map[string]string
-	// ServerKey is used in place of asking the server for its RSA key.
+	// ServerKey, if set, is used instead of requesting the server's RSA public key.
 	ServerKey *rsa.PublicKey
 	// LocalInfile opens the file that a LOAD DATA LOCAL names. Without it such
 	// statements fail.
@@ -60,15 +57,15 @@ type Config struct {
 const (
 	defaultTimeout   = 10 * time.Second
 	defaultMaxPacket = 1 << 30
-	maxFirstPackets  = 16 // packets of one login, so that a server cannot keep us busy
+	maxAuthPackets   = 16 // prevents an endless authentication exchange
 )
 
-// baseCaps are asked for whenever they are offered.
+// baseCaps are requested whenever the server offers them.
 const baseCaps = wire.ClientLongFlag | wire.ClientProtocol41 | wire.ClientTransactions |
 	wire.ClientSecureConnection | wire.ClientMultiResults | wire.ClientPSMultiResults |
 	wire.ClientPluginAuth | wire.ClientPluginAuthLenenc | wire.ClientMySQL
 
-func (cfg *Config) wanted() wire.Capability {
+func (cfg *Config) requestedCaps() wire.Capability {
 	caps := baseCaps
 	for _, o := range [...]struct {
 		on  bool
@@ -93,7 +90,7 @@ func (cfg *Config) wanted() wire.Capability {
 	return caps
 }
 
-// Dial connects and logs in. A server that refuses gives a *wire.MySQLError.
+// Dial connects and logs in. If the server rejects the login, the error wraps a *wire.MySQLError.
 func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	timeout := cfg.ConnectTimeout
 	if timeout <= 0 {
@@ -119,8 +116,7 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	return c, nil
 }
 
-// NewConn logs in over an open connection, which it owns from then on, and closes if
-// it fails.
+// NewConn logs in over an established connection. It takes ownership of nc and closes it on failure.
 func NewConn(ctx context.Context, nc net.Conn, cfg Config) (*Conn, error) {
 	if cfg.Charset == 0 {
 		cfg.Charset = wire.CharsetUTF8MB4
@@ -131,7 +127,7 @@ func NewConn(ctx context.Context, nc net.Conn, cfg Config) (*Conn, error) {
 	cfg.Attrs = maps.Clone(cfg.Attrs)
 	_, unix := nc.(*net.UnixConn)
 	c := &Conn{w: wire.NewConn(nc, cfg.MaxPacket), cfg: cfg, unix: unix}
-	// Closing the socket below is enough to end any wait, with or without TLS.
+	// Closing the underlying socket interrupts any blocked I/O, with or without TLS.
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	err := c.login(ctx)
 	if err == nil {
@@ -163,9 +159,9 @@ func (c *Conn) login(ctx context.Context) error {
 		return err
 	}
 	c.greeting = *g
-	c.caps = g.Caps & c.cfg.wanted()
+	c.caps = g.Caps & c.cfg.requestedCaps()
 	if c.cfg.TLS != nil && !c.caps.Has(wire.ClientSSL) {
-		return errors.New("the server does not offer TLS, and the configuration requires it")
+		return errors.New("TLS is required, but the server does not offer TLS")
 	}
 	h := &wire.HandshakeResponse{
 		Caps: c.caps, MaxPacket: uint32(min(c.cfg.MaxPacket, defaultMaxPacket)), Charset: c.cfg.Charset,
@@ -186,10 +182,10 @@ func (c *Conn) login(ctx context.Context) error {
 		h.Plugin = wire.PluginNative
 	}
 	a.plugin = h.Plugin
-	if h.Auth, err = a.answer(); err != nil {
-		// A plugin that we do not know as the server's default: it may still switch.
+	if h.Auth, err = a.response(); err != nil {
+		// The server's default plugin is unsupported, but the server may still switch to another.
 		a.plugin, h.Plugin = wire.PluginNative, wire.PluginNative
-		if h.Auth, err = a.answer(); err != nil {
+		if h.Auth, err = a.response(); err != nil {
 			return err
 		}
 	}
@@ -205,7 +201,7 @@ func (c *Conn) login(ctx context.Context) error {
 	return nil
 }
 
-// tlsConfig adds the server's name from the address, if nothing is said about it.
+// tlsConfig returns the TLS configuration, with ServerName defaulting to the host in Addr.
 func (c *Conn) tlsConfig() *tls.Config {
 	t := c.cfg.TLS
 	if t.ServerName != "" || t.InsecureSkipVerify {
@@ -219,7 +215,7 @@ func (c *Conn) tlsConfig() *tls.Config {
 	return t
 }
 
-// send writes one packet at once.
+// send writes and flushes one packet.
 func (c *Conn) send(payload []byte) error {
 	if err := c.w.WritePacket(payload); err != nil {
 		return err
@@ -227,7 +223,7 @@ func (c *Conn) send(payload []byte) error {
 	return c.w.Flush()
 }
 
-// isMariaDB tells the family by the greeting.
+// isMariaDB reports whether the greeting came from a MariaDB server.
 func isMariaDB(g *wire.Greeting) bool {
 	return strings.Contains(g.Version, "MariaDB") || !g.Caps.Has(wire.ClientMySQL)
 }

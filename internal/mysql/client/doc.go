@@ -1,10 +1,4 @@
-// Package client is a MySQL client for Pelorus' own needs: agents and controllers
-// that manage servers, the gateway's connections to them, copying and verifying.
-// It logs in by every plugin of MySQL 8.0 to 9.x and MariaDB 10.6 and later, streams
-// results row by row, and gives its wire.Conn to those who forward bytes themselves.
+// Package client is the MySQL client that Pelorus uses for server management, gateway backend connections, copying and verification. It supports the authentication plugins of MySQL 8.0 to 9.x and MariaDB 10.6 and later. It streams results row by row and exposes its wire.Conn to callers that forward packets directly.
 //
-// It refuses to pool, to retry, to reconnect, to convert values to Go types (they
-// are the server's text), and to guess after an error: a connection that failed in
-// the middle of an exchange is Broken and can only be closed. A context that ends
-// closes the connection, since the protocol has no other way to stop an answer.
+// The package does not pool, retry or reconnect, and it returns values as the server's text. A connection that fails in the middle of a command is Broken and can only be closed. Canceling a context closes the connection, because the protocol has no other way to interrupt a response.
 package client

@@ -16,15 +16,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// TestRealServers runs everything that a client does against both families.
+// TestRealServers exercises all client features against MySQL and MariaDB.
 func TestRealServers(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			s := servers.StartWith(t, family, servers.Options{Extra: []string{
+			s := servers.StartWith(t, flavor, servers.Options{Extra: []string{
 				"local_infile = ON", "max_allowed_packet = 128M",
 			}})
-			e := &env{s: s, maria: family == servers.MariaDB}
+			e := &env{s: s, maria: flavor == servers.MariaDB}
 			for _, sub := range []struct {
 				name string
 				f    func(*testing.T, *env)
@@ -82,7 +82,7 @@ func exec(t *testing.T, c *client.Conn, sql string) wire.OK {
 	return ok
 }
 
-func one(t *testing.T, c *client.Conn, sql string) string {
+func queryValue(t *testing.T, c *client.Conn, sql string) string {
 	t.Helper()
 	_, rows, err := c.QueryAll(t.Context(), sql)
 	if err != nil || len(rows) != 1 {
@@ -111,33 +111,33 @@ func testLogins(t *testing.T, e *env) {
 		default:
 			exec(t, root, "CREATE USER "+user+"@'%' IDENTIFIED WITH caching_sha2_password BY 'pässword'")
 		}
-		for _, network := range []string{"tcp", "tcp", "unix"} { // the first is full, the second fast
+		for _, network := range []string{"tcp", "tcp", "unix"} { // full, then fast authentication
 			cfg := e.config()
 			cfg.User, cfg.Password = user, "pässword"
 			if cfg.Network = network; network == "unix" {
-				exec(t, root, "FLUSH PRIVILEGES") // empties the cache of passwords
+				exec(t, root, "FLUSH PRIVILEGES") // clears the password cache
 				cfg.Addr = e.s.Socket
 			}
 			c := e.dial(t, cfg)
-			if got := one(t, c, "SELECT current_user()"); got != user+"@%" {
+			if got := queryValue(t, c, "SELECT current_user()"); got != user+"@%" {
 				t.Errorf("%s over %s: logged in as %s", plugin, network, got)
 			}
 			for _, bad := range []string{"", "wrong"} {
 				cfg.Password = bad
 				_, err := client.Dial(t.Context(), cfg)
-				var my *wire.MySQLError
-				if !errors.As(err, &my) || my.Errno != 1045 {
+				var mysqlErr *wire.MySQLError
+				if !errors.As(err, &mysqlErr) || mysqlErr.Errno != 1045 {
 					t.Errorf("%s over %s with password %q: %v, want 1045", plugin, network, bad, err)
 				}
 			}
 			if err := c.ChangeUser(t.Context(), "root", "", "mysql"); err != nil {
 				t.Errorf("change user from %s: %v", plugin, err)
-			} else if got := one(t, c, "SELECT concat(user(), database())"); !strings.HasPrefix(got, "root@") || !strings.HasSuffix(got, "mysql") {
+			} else if got := queryValue(t, c, "SELECT concat(user(), database())"); !strings.HasPrefix(got, "root@") || !strings.HasSuffix(got, "mysql") {
 				t.Errorf("after change user: %s", got)
 			}
 			if err := c.ChangeUser(t.Context(), user, "pässword", ""); err != nil {
 				t.Errorf("change user to %s: %v", plugin, err)
-			} else if got := one(t, c, "SELECT current_user()"); got != user+"@%" {
+			} else if got := queryValue(t, c, "SELECT current_user()"); got != user+"@%" {
 				t.Errorf("change user to %s: logged in as %s", plugin, got)
 			}
 		}
@@ -155,15 +155,15 @@ func testLogins(t *testing.T, e *env) {
 }
 
 func isErrno(err error, errno uint16) bool {
-	var my *wire.MySQLError
-	return errors.As(err, &my) && my.Errno == errno
+	var mysqlErr *wire.MySQLError
+	return errors.As(err, &mysqlErr) && mysqlErr.Errno == errno
 }
 
 func testTLS(t *testing.T, e *env) {
 	cfg := e.config()
 	cfg.TLS = &tls.Config{InsecureSkipVerify: true}
 	if e.maria {
-		// 10.11 has no certificate of its own: the requirement must make us refuse.
+		// MariaDB 10.11 has no default certificate, so requiring TLS must fail.
 		if _, err := client.Dial(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "TLS") {
 			t.Fatalf("dial with TLS required: %v", err)
 		}
@@ -174,11 +174,11 @@ func testTLS(t *testing.T, e *env) {
 	cfg.User, cfg.Password = "tlsuser", "secret"
 	for range 2 {
 		c := e.dial(t, cfg)
-		if got := one(t, c, "SELECT variable_value FROM performance_schema.session_status WHERE variable_name = 'ssl_cipher'"); got == "" {
+		if got := queryValue(t, c, "SELECT variable_value FROM performance_schema.session_status WHERE variable_name = 'ssl_cipher'"); got == "" {
 			t.Error("no cipher: the connection is not encrypted")
 		}
-		if got := one(t, c, "SELECT repeat('x', 1000000)"); len(got) != 1000000 {
-			t.Errorf("%d bytes came over TLS", len(got))
+		if got := queryValue(t, c, "SELECT repeat('x', 1000000)"); len(got) != 1000000 {
+			t.Errorf("received %d bytes over TLS", len(got))
 		}
 	}
 	cfg.TLS = nil
@@ -296,14 +296,13 @@ func testMultiResults(t *testing.T, e *env) {
 	}
 }
 
-// testBigPackets sends and receives them with each of some ways in which results end.
+// testBigPackets sends and receives large packets with each of the given DeprecateEOF settings.
 func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 	const chunk = 1<<24 - 1
 	for _, deprecate := range deprecateEOF {
 		cfg.DeprecateEOF = deprecate
 		c := dial(t, cfg)
-		// Bytes of the value in a row with a length of 4 or 9 bytes before it: packets that
-		// end just before, at, and after the border of a chunk, and of two.
+		// With their 4- or 9-byte length prefix, these values end just before, at and just after the 16 MiB packet boundary, or span two boundaries.
 		for _, n := range []int{1 << 20, chunk - 5, chunk - 4, chunk - 3, chunk, 20 << 20, 40 << 20} {
 			sql := make([]byte, 0, n+100)
 			sql = append(sql, "SELECT '"...)
@@ -317,7 +316,7 @@ func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 			for r.Next() {
 				rows++
 				if v := r.Values()[0]; len(v) != n || bytes.Count(v, []byte{'x'}) != n {
-					t.Errorf("%d bytes came back of %d", len(v), n)
+					t.Errorf("got %d bytes, want %d", len(v), n)
 				}
 			}
 			if err := r.Close(); err != nil || rows != 1 {
@@ -327,8 +326,7 @@ func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 	}
 }
 
-// testCompression sends and receives what has its own ways through frames: big
-// packets, files, a login on an open connection, an error in the middle.
+// testCompression covers the cases with special framing: large packets, LOCAL INFILE, COM_CHANGE_USER and errors.
 func testCompression(t *testing.T, e *env) {
 	cfg := e.config()
 	cfg.Compress = true
@@ -338,7 +336,7 @@ func testCompression(t *testing.T, e *env) {
 	if !c.Caps().Has(wire.ClientCompress) {
 		t.Fatal("the server does not offer compression")
 	}
-	if got := one(t, c, "SHOW STATUS LIKE 'Compression'"); got != "Compression" {
+	if got := queryValue(t, c, "SHOW STATUS LIKE 'Compression'"); got != "Compression" {
 		t.Errorf("status: %s", got)
 	}
 	exec(t, c, "CREATE DATABASE IF NOT EXISTS d; USE d; DROP TABLE IF EXISTS z; CREATE TABLE z (id INT, s VARCHAR(40))")
@@ -351,7 +349,7 @@ func testCompression(t *testing.T, e *env) {
 	if err := c.ChangeUser(t.Context(), "root", "", "d"); err != nil {
 		t.Fatalf("change user: %v", err)
 	}
-	if got := one(t, c, "SELECT count(*) FROM z"); got != "200000" {
+	if got := queryValue(t, c, "SELECT count(*) FROM z"); got != "200000" {
 		t.Errorf("%s rows in the table", got)
 	}
 	testBigPackets(t, cfg, true)
@@ -385,7 +383,7 @@ func testLocalInfile(t *testing.T, e *env) {
 	if _, err := c.Exec(t.Context(), "LOAD DATA LOCAL INFILE 'other' INTO TABLE f"); !errors.Is(err, fail) {
 		t.Errorf("unknown file: %v", err)
 	}
-	if got := one(t, c, "SELECT count(*) FROM f"); got != fmt.Sprint(rows) {
+	if got := queryValue(t, c, "SELECT count(*) FROM f"); got != fmt.Sprint(rows) {
 		t.Errorf("%s rows in the table", got)
 	}
 }
@@ -397,7 +395,7 @@ func testSession(t *testing.T, e *env) {
 	if err := c.ResetConnection(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := one(t, c, "SELECT concat(coalesce(@a, 'gone'), connection_id())"); got != fmt.Sprintf("gone%d", id) {
+	if got := queryValue(t, c, "SELECT concat(coalesce(@a, 'gone'), connection_id())"); got != fmt.Sprintf("gone%d", id) {
 		t.Errorf("after reset: %s", got)
 	}
 	if err := c.Ping(t.Context()); err != nil {
@@ -441,16 +439,16 @@ func testCancel(t *testing.T, e *env) {
 		t.Errorf("after %v: %v", time.Since(start), err)
 	}
 	if !c.Broken() {
-		t.Error("the connection counts as sound")
+		t.Error("the connection is not marked as broken")
 	}
 	if err := c.Ping(t.Context()); err == nil {
-		t.Error("a broken connection answers")
+		t.Error("ping succeeded on a broken connection")
 	}
 
 	killer, victim := e.dial(t, e.config()), e.dial(t, e.config())
 	exec(t, killer, fmt.Sprintf("KILL %d", victim.ConnectionID()))
 	if err := victim.Ping(t.Context()); err == nil {
-		t.Error("a killed connection answers")
+		t.Error("ping succeeded on a killed connection")
 	}
 	if err := victim.Wire().CheckIdle(); err == nil {
 		t.Error("a killed connection looks idle")

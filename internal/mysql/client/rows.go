@@ -9,8 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Rows is the answer to a query: one result after the other, each with rows or with
-// only an OK. It must be read to its end or closed before the connection is used again.
+// Rows is the response to a query: a sequence of results, each of which is a result set or an OK packet. It must be fully read or closed before the connection is used again.
 type Rows struct {
 	k      *call
 	cols   []wire.Column
@@ -20,22 +19,21 @@ type Rows struct {
 	ok     wire.OK
 	err    error
 	binary bool
-	inRows bool   // rows are still to come
+	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
 }
 
-// Query runs a statement and returns its answer, of which nothing but the head was
-// read. An error that is the first answer is returned here.
+// Query runs a statement and reads the header of the first result. If the response starts with an error, Query returns it.
 func (c *Conn) Query(ctx context.Context, sql string) (*Rows, error) {
 	return c.QueryBytes(ctx, []byte(sql))
 }
 
-// QueryBytes is Query for a statement in bytes, which are not kept.
+// QueryBytes is like Query but takes a byte slice, which it does not retain.
 func (c *Conn) QueryBytes(ctx context.Context, sql []byte) (*Rows, error) {
 	var attrs []byte
 	if c.caps.Has(wire.ClientQueryAttributes) {
-		attrs = []byte{0, 1} // no attributes, one set of them
+		attrs = []byte{0, 1} // parameter count 0, parameter set count 1
 	}
 	k, err := c.begin(ctx, wire.ComQuery, attrs, sql)
 	if err != nil {
@@ -44,18 +42,18 @@ func (c *Conn) QueryBytes(ctx context.Context, sql []byte) (*Rows, error) {
 	return k.rows(false)
 }
 
-// rows reads the head of the first result.
+// rows reads the header of the first result.
 func (k *call) rows(binary bool) (*Rows, error) {
 	r := &Rows{k: k, binary: binary}
 	k.c.busy = true
-	if r.head(); r.err != nil {
+	if r.readHeader(); r.err != nil {
 		return nil, r.err
 	}
 	return r, nil
 }
 
-// head reads the head of a result: an OK, or the definitions of columns.
-func (r *Rows) head() {
+// readHeader reads the start of a result, which is an OK packet or column definitions.
+func (r *Rows) readHeader() {
 	r.cols, r.values, r.raw, r.ok, r.inRows, r.out = nil, nil, nil, wire.OK{}, false, 0
 	p, err := r.k.read()
 	if err == nil && wire.IsLocalInfile(p) {
@@ -71,12 +69,12 @@ func (r *Rows) head() {
 		r.endResult(p)
 		return
 	}
-	if err := r.definitions(p); err != nil {
+	if err := r.readColumns(p); err != nil {
 		r.finish(err)
 	}
 }
 
-func (r *Rows) definitions(p []byte) error {
+func (r *Rows) readColumns(p []byte) error {
 	caps := r.k.c.caps
 	n, _, err := wire.ParseColumnCount(p, caps)
 	if err != nil {
@@ -110,7 +108,7 @@ func (r *Rows) definitions(p []byte) error {
 	return nil
 }
 
-// endResult takes the packet that ends a result, and the answer if no other follows.
+// endResult handles the packet that terminates a result. It finishes the response if no more results follow.
 func (r *Rows) endResult(p []byte) {
 	ok, err := wire.ParseOK(p, r.k.c.caps)
 	if err != nil {
@@ -126,14 +124,14 @@ func (r *Rows) endResult(p []byte) {
 	}
 }
 
-// finish ends the answer.
+// finish ends the response.
 func (r *Rows) finish(err error) {
 	r.closed, r.inRows, r.raw = true, false, nil
 	r.k.c.busy = false
-	var own *noFileError
-	if errors.As(err, &own) {
+	var fileErr *noFileError
+	if errors.As(err, &fileErr) {
 		if e := r.k.done(nil); e == nil {
-			r.err = own.err
+			r.err = fileErr.err
 			return
 		}
 	}
@@ -142,10 +140,10 @@ func (r *Rows) finish(err error) {
 	}
 }
 
-// Columns returns the columns of the current result; none: it has no rows.
+// Columns returns the columns of the current result, or nil if it is not a result set.
 func (r *Rows) Columns() []wire.Column { return r.cols }
 
-// Next goes to the next row of the current result.
+// Next advances to the next row of the current result.
 func (r *Rows) Next() bool {
 	if !r.inRows {
 		return false
@@ -172,31 +170,30 @@ func (r *Rows) Next() bool {
 	return true
 }
 
-// Raw returns the payload of the current row, valid until the next Next.
+// Raw returns the payload of the current row. It is valid until the next call to Next.
 func (r *Rows) Raw() []byte { return r.raw }
 
-// Values returns the values of the current row as text, nil for NULL. The slice and
-// the bytes are used again by the next Next.
+// Values returns the values of the current row as text, with nil for NULL. The next call to Next reuses the slice and its contents.
 func (r *Rows) Values() [][]byte { return r.values }
 
-// Err returns what ended the answer, if not its end.
+// Err returns the error that ended the response, if any.
 func (r *Rows) Err() error { return r.err }
 
 // OK returns the OK or EOF that ended the current result.
 func (r *Rows) OK() wire.OK { return r.ok }
 
-// NextResult skips what is left of the current result and goes to the next one.
+// NextResult discards the rest of the current result and advances to the next one.
 func (r *Rows) NextResult() bool {
 	for r.Next() {
 	}
 	if r.closed {
 		return false
 	}
-	r.head()
+	r.readHeader()
 	return r.err == nil
 }
 
-// Close reads what is left and returns the error that ended the answer, if any.
+// Close discards the rest of the response and returns the error that ended it, if any.
 func (r *Rows) Close() error {
 	for r.NextResult() {
 	}
@@ -215,10 +212,10 @@ func (c *Conn) Exec(ctx context.Context, sql string) (wire.OK, error) {
 	return r.OK(), nil
 }
 
-// Load runs a LOAD DATA LOCAL, whose file is what r gives. The connection must have been made with Config.LocalFiles.
+// Load runs a LOAD DATA LOCAL statement with r as the file. The connection must have Config.LocalFiles set.
 func (c *Conn) Load(ctx context.Context, sql string, r io.Reader) (wire.OK, error) {
-	was := c.cfg.LocalInfile
-	defer func() { c.cfg.LocalInfile = was }()
+	prev := c.cfg.LocalInfile
+	defer func() { c.cfg.LocalInfile = prev }()
 	c.cfg.LocalInfile = func(string) (io.ReadCloser, error) { return io.NopCloser(r), nil }
 	return c.Exec(ctx, sql)
 }
@@ -226,13 +223,13 @@ func (c *Conn) Load(ctx context.Context, sql string, r io.Reader) (wire.OK, erro
 // Value is one value of a row as text; nil is NULL.
 type Value []byte
 
-// IsNull says whether the value is NULL.
+// IsNull reports whether the value is NULL.
 func (v Value) IsNull() bool { return v == nil }
 
 // String returns the text, "" for NULL.
 func (v Value) String() string { return string(v) }
 
-// Raw is a row for those who only know bytes.
+// Raw converts a row to plain byte slices.
 func Raw(row []Value) [][]byte {
 	out := make([][]byte, len(row))
 	for i, v := range row {
@@ -241,12 +238,10 @@ func Raw(row []Value) [][]byte {
 	return out
 }
 
-// MaxQueryAllRows is the most that QueryAll returns; it is meant for the answers of
-// administration, and whoever expects more reads a Rows.
+// MaxQueryAllRows is the row limit of QueryAll, which is meant for administrative queries. Use Query to stream larger results.
 const MaxQueryAllRows = 1 << 20
 
-// QueryAll runs a statement and returns the rows of its first result. More than
-// MaxQueryAllRows rows are an error.
+// QueryAll runs a statement and returns the rows of its first result. It fails if there are more than MaxQueryAllRows rows.
 func (c *Conn) QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]Value, error) {
 	r, err := c.Query(ctx, sql)
 	if err != nil {
@@ -256,8 +251,8 @@ func (c *Conn) QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]Val
 	var rows [][]Value
 	for r.Next() {
 		if len(rows) == MaxQueryAllRows {
-			// Closing is the only way to stop a result.
-			return nil, nil, r.k.fail(fmt.Errorf("more than %d rows in an answer that is read at once", MaxQueryAllRows))
+			// Closing the connection is the only way to abort a result.
+			return nil, nil, r.k.fail(fmt.Errorf("result exceeds the limit of %d buffered rows", MaxQueryAllRows))
 		}
 		rows = append(rows, copyRow(r.Values()))
 	}
@@ -267,21 +262,21 @@ func (c *Conn) QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]Val
 	return cols, rows, nil
 }
 
-// copyRow copies a row's values into one piece of memory.
+// copyRow copies a row's values into a single allocation.
 func copyRow(values [][]byte) []Value {
 	n := 0
 	for _, v := range values {
 		n += len(v)
 	}
-	mem := make([]byte, 0, n)
+	buf := make([]byte, 0, n)
 	row := make([]Value, len(values))
 	for i, v := range values {
 		if v == nil {
 			continue
 		}
-		at := len(mem)
-		mem = append(mem, v...)
-		row[i] = Value(mem[at:len(mem):len(mem)])
+		at := len(buf)
+		buf = append(buf, v...)
+		row[i] = Value(buf[at:len(buf):len(buf)])
 	}
 	return row
 }

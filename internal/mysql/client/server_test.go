@@ -47,8 +47,8 @@ func testAccounts() accounts {
 	}
 }
 
-// tinyServer logs clients in and answers each command that it knows with an OK.
-type tinyServer struct {
+// fakeServer authenticates clients and responds with OK to each supported command.
+type fakeServer struct {
 	cfg    *wire.ServerConfig
 	addr   string
 	socket string
@@ -58,10 +58,10 @@ type tinyServer struct {
 	errs   []error
 }
 
-func startServer(t *testing.T, cfg *wire.ServerConfig) *tinyServer {
+func startServer(t *testing.T, cfg *wire.ServerConfig) *fakeServer {
 	t.Helper()
 	dir := servers.TempDir(t)
-	s := &tinyServer{cfg: cfg, socket: filepath.Join(dir, "s")}
+	s := &fakeServer{cfg: cfg, socket: filepath.Join(dir, "s")}
 	var wg sync.WaitGroup
 	t.Cleanup(func() {
 		done := make(chan struct{})
@@ -69,7 +69,7 @@ func startServer(t *testing.T, cfg *wire.ServerConfig) *tinyServer {
 		select {
 		case <-done:
 		case <-time.After(20 * time.Second):
-			t.Error("a connection of the server does not end")
+			t.Error("timed out waiting for the server's connections to close")
 		}
 	})
 	for _, a := range [][2]string{{"tcp", "127.0.0.1:0"}, {"unix", s.socket}} {
@@ -100,7 +100,7 @@ func startServer(t *testing.T, cfg *wire.ServerConfig) *tinyServer {
 	return s
 }
 
-func (s *tinyServer) serve(nc net.Conn) {
+func (s *fakeServer) serve(nc net.Conn) {
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), 42, s.cfg)
 	defer c.Close()
 	if err != nil {
@@ -119,8 +119,8 @@ func (s *tinyServer) serve(nc net.Conn) {
 	}
 }
 
-// commands answers until the user changes or the client leaves.
-func (s *tinyServer) commands(c *wire.Conn, login *wire.Login) (*wire.Login, error) {
+// commands serves commands until the client changes user or disconnects.
+func (s *fakeServer) commands(c *wire.Conn, login *wire.Login) (*wire.Login, error) {
 	for {
 		p, _, err := c.ReadCommand()
 		if err != nil {
@@ -143,12 +143,12 @@ func (s *tinyServer) commands(c *wire.Conn, login *wire.Login) (*wire.Login, err
 	}
 }
 
-func (s *tinyServer) lastLogin(t *testing.T) wire.Login {
+func (s *fakeServer) lastLogin(t *testing.T) wire.Login {
 	t.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.logins) == 0 {
-		t.Fatalf("nobody has logged in; errors: %v", s.errs)
+		t.Fatalf("no client has logged in; errors: %v", s.errs)
 	}
 	return s.logins[len(s.logins)-1]
 }
@@ -198,21 +198,20 @@ func testConfig(t *testing.T, maria bool) *wire.ServerConfig {
 	return cfg
 }
 
-// TestLoginsOfBothSides lets our client log in at our server, by every plugin over
-// every kind of connection.
-func TestLoginsOfBothSides(t *testing.T) {
+// TestClientServerLogin tests this client against wire.ServerHandshake with every authentication plugin and transport.
+func TestClientServerLogin(t *testing.T) {
 	for _, maria := range []bool{false, true} {
 		s := startServer(t, testConfig(t, maria))
 		for _, kind := range []string{"tcp", "tls", "unix"} {
 			for user := range testAccounts() {
 				name := map[bool]string{false: "mysql", true: "mariadb"}[maria] + "/" + kind + "/" + user
-				t.Run(name, func(t *testing.T) { oneLogin(t, s, kind, user) })
+				t.Run(name, func(t *testing.T) { checkLogin(t, s, kind, user) })
 			}
 		}
 	}
 }
 
-func oneLogin(t *testing.T, s *tinyServer, kind, user string) {
+func checkLogin(t *testing.T, s *fakeServer, kind, user string) {
 	cfg := client.Config{Addr: s.addr, User: user, Password: secret, Database: "shop",
 		DeprecateEOF: true, SessionTrack: true, Attrs: map[string]string{"program": "test"}}
 	if user == "blank" {
@@ -237,7 +236,7 @@ func oneLogin(t *testing.T, s *tinyServer, kind, user string) {
 		t.Errorf("login %+v", l)
 	}
 	if l.Caps != c.Caps() {
-		t.Errorf("the server takes the capabilities for %#x, the client for %#x", l.Caps, c.Caps())
+		t.Errorf("negotiated capabilities differ: server %#x, client %#x", l.Caps, c.Caps())
 	}
 	if c.ConnectionID() != 42 {
 		t.Errorf("connection id %d", c.ConnectionID())
@@ -274,7 +273,7 @@ func oneLogin(t *testing.T, s *tinyServer, kind, user string) {
 func TestRefusedLogins(t *testing.T) {
 	cfg := testConfig(t, false)
 	s := startServer(t, cfg)
-	ask := func(change func(*client.Config)) error {
+	tryLogin := func(change func(*client.Config)) error {
 		c := client.Config{Addr: s.addr, User: "all", Password: secret}
 		change(&c)
 		conn, err := client.Dial(t.Context(), c)
@@ -283,54 +282,54 @@ func TestRefusedLogins(t *testing.T) {
 		}
 		return err
 	}
-	if err := ask(func(c *client.Config) { c.User = "nobody" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "'nobody'@'127.0.0.1' (using password: YES)") {
+	if err := tryLogin(func(c *client.Config) { c.User = "nobody" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "'nobody'@'127.0.0.1' (using password: YES)") {
 		t.Errorf("unknown user: %v", err)
 	}
-	if err := ask(func(c *client.Config) { c.User, c.Password = "nobody", "" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "password: NO") {
+	if err := tryLogin(func(c *client.Config) { c.User, c.Password = "nobody", "" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "password: NO") {
 		t.Errorf("unknown user without password: %v", err)
 	}
-	if err := ask(func(c *client.Config) { c.Database = "missing" }); !isErrno(err, 1049) {
+	if err := tryLogin(func(c *client.Config) { c.Database = "missing" }); !isErrno(err, 1049) {
 		t.Errorf("unknown database: %v", err)
 	}
-	if err := ask(func(c *client.Config) { c.TLS = &tls.Config{} }); err == nil || !strings.Contains(err.Error(), "certificate") {
-		t.Errorf("a certificate of nobody: %v", err)
+	if err := tryLogin(func(c *client.Config) { c.TLS = &tls.Config{} }); err == nil || !strings.Contains(err.Error(), "certificate") {
+		t.Errorf("untrusted certificate: %v", err)
 	}
-	if err := ask(func(c *client.Config) { c.User = strings.Repeat("u", 100_000) }); err == nil {
-		t.Error("a user name of 100,000 bytes was taken")
+	if err := tryLogin(func(c *client.Config) { c.User = strings.Repeat("u", 100_000) }); err == nil {
+		t.Error("a user name of 100,000 bytes was accepted")
 	}
 	strict := testConfig(t, false)
 	strict.RequireTLS = true
 	s = startServer(t, strict)
-	if err := ask(func(*client.Config) {}); !isErrno(err, 3159) {
+	if err := tryLogin(func(*client.Config) {}); !isErrno(err, 3159) {
 		t.Errorf("without TLS: %v", err)
 	}
-	if err := ask(func(c *client.Config) { c.TLS = &tls.Config{InsecureSkipVerify: true} }); err != nil {
+	if err := tryLogin(func(c *client.Config) { c.TLS = &tls.Config{InsecureSkipVerify: true} }); err != nil {
 		t.Errorf("with TLS: %v", err)
 	}
 	bare := testConfig(t, false)
 	bare.RSAKey, bare.TLS = nil, nil
 	s = startServer(t, bare)
-	// No way to get the clear password: the user's own plugin is asked for.
-	if err := ask(func(c *client.Config) { c.User = "native" }); err != nil {
+	// Without RSA or TLS the server cannot obtain the cleartext password, so it switches to the user's plugin.
+	if err := tryLogin(func(c *client.Config) { c.User = "native" }); err != nil {
 		t.Errorf("native without RSA and TLS: %v", err)
 	}
 }
 
-// TestGarbageAtTheDoor: a client that talks nonsense harms only itself.
-func TestGarbageAtTheDoor(t *testing.T) {
+// TestMalformedHandshake checks that a malformed handshake affects only the connection that sent it.
+func TestMalformedHandshake(t *testing.T) {
 	cfg := testConfig(t, false)
 	cfg.HandshakeTimeout = 200 * time.Millisecond
 	s := startServer(t, cfg)
 	for name, data := range map[string][]byte{
-		"nothing":           nil,
-		"half a header":     {1, 2},
-		"a gigabyte":        {0xff, 0xff, 0xff, 1},
-		"a wrong sequence":  {1, 0, 0, 7, 0},
-		"an empty packet":   {0, 0, 0, 1},
-		"zeros":             append([]byte{64, 0, 0, 1}, make([]byte, 64)...),
-		"http":              []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-		"tls for nobody":    append([]byte{32, 0, 0, 1, 0, 0x0a, 0, 0}, append(make([]byte, 28), "not a client hello"...)...),
-		"a response's head": append([]byte{40, 0, 0, 1, 0, 2, 0, 0}, make([]byte, 10)...),
+		"nothing":               nil,
+		"half a header":         {1, 2},
+		"a gigabyte":            {0xff, 0xff, 0xff, 1},
+		"a wrong sequence":      {1, 0, 0, 7, 0},
+		"an empty packet":       {0, 0, 0, 1},
+		"zeros":                 append([]byte{64, 0, 0, 1}, make([]byte, 64)...),
+		"http":                  []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+		"invalid tls handshake": append([]byte{32, 0, 0, 1, 0, 0x0a, 0, 0}, append(make([]byte, 28), "not a client hello"...)...),
+		"truncated response":    append([]byte{40, 0, 0, 1, 0, 2, 0, 0}, make([]byte, 10)...),
 	} {
 		t.Run(name, func(t *testing.T) {
 			nc, err := net.Dial("tcp", s.addr)
@@ -361,7 +360,7 @@ func TestGarbageAtTheDoor(t *testing.T) {
 		return c.Close()
 	}
 	var err error
-	for range 20 { // on a busy machine the time that is short for those who are silent is too short for others too
+	for range 20 { // on a busy machine, valid logins can also exceed the short timeout
 		if err = login(); err == nil {
 			return
 		}
@@ -369,8 +368,8 @@ func TestGarbageAtTheDoor(t *testing.T) {
 	t.Fatalf("afterwards: %v", err)
 }
 
-// TestForeignClients lets the command line clients of both families log in.
-func TestForeignClients(t *testing.T) {
+// TestCommandLineClients logs in with the mysql and mariadb command-line clients.
+func TestCommandLineClients(t *testing.T) {
 	mysql := filepath.Join(filepath.Dir(servers.Binary(t, servers.MySQL)), "mysql")
 	maria, err := osexec.LookPath("mariadb")
 	if err != nil {

@@ -5,8 +5,7 @@ import (
 	"net"
 )
 
-// dialSocket connects by the socket beside the address, if there is one and the server behind it is that of the address; nil if
-// not. Its errors are nobody's business: the address will be tried, and if the server is down, so is it there.
+// dialSocket connects through cfg.Socket if it is set and leads to the same server as cfg.Addr. Otherwise it returns nil. Errors are discarded because the caller falls back to cfg.Addr, which also fails if the server is down.
 func dialSocket(ctx context.Context, cfg Config) *Conn {
 	if cfg.Socket == "" || cfg.TLS != nil {
 		return nil
@@ -24,7 +23,7 @@ func dialSocket(ctx context.Context, cfg Config) *Conn {
 	if err != nil {
 		return nil
 	}
-	// A path says little: another container may have a server of its own there. A port of this machine has one.
+	// In another container the same path may belong to a different server. The port identifies the server on this host.
 	if ok, err := c.listensOn(ctx, port); err != nil || !ok {
 		_ = c.Close()
 		return nil
@@ -39,7 +38,7 @@ func (c *Conn) listensOn(ctx context.Context, port string) (bool, error) {
 	}
 	defer rows.Close()
 	same := rows.Next() && string(rows.Values()[0]) == port
-	for rows.Next() { // to the end, so that the connection is free
+	for rows.Next() { // drain the result to free the connection
 		same = false
 	}
 	return same, rows.Err()

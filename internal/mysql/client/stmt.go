@@ -8,12 +8,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Stmt is a prepared statement of one connection. It dies with it, and with
-// ResetConnection and ChangeUser.
+// Stmt is a prepared statement on one connection. Close, ResetConnection and ChangeUser on the connection invalidate it.
 type Stmt struct {
 	ID       uint32
 	Params   []wire.Column
-	Columns  []wire.Column // as of the preparation; an execution may return others
+	Columns  []wire.Column // at prepare time; may differ at execution
 	Warnings uint16
 	c        *Conn
 }
@@ -48,7 +47,7 @@ func (k *call) prepared() (*Stmt, error) {
 	return s, err
 }
 
-// columns reads a block of n definitions and its EOF, if there is one.
+// columns reads n column definitions and the trailing EOF packet, if any.
 func (k *call) columns(n int) ([]wire.Column, error) {
 	if n == 0 {
 		return nil, nil
@@ -70,13 +69,12 @@ func (k *call) columns(n int) ([]wire.Column, error) {
 	return cols, err
 }
 
-// Execute runs the statement. The rows' values are text, as those of Query are.
+// Execute runs the statement. As with Query, row values are returned as text.
 func (s *Stmt) Execute(ctx context.Context, params ...wire.Param) (*Rows, error) {
 	return s.execute(ctx, 0, params)
 }
 
-// OpenCursor runs the statement with a read-only cursor: its rows are got by Fetch.
-// The returned Rows has no rows unless the server did not make a cursor.
+// OpenCursor runs the statement with a read-only cursor. Use Fetch to read the rows. The returned Rows contains rows only if the server did not open a cursor.
 func (s *Stmt) OpenCursor(ctx context.Context, params ...wire.Param) (*Rows, error) {
 	return s.execute(ctx, wire.CursorReadOnly, params)
 }
@@ -93,8 +91,7 @@ func (s *Stmt) execute(ctx context.Context, flags byte, params []wire.Param) (*R
 	return k.rows(true)
 }
 
-// Fetch gets at most n more rows of an open cursor. The last ones are there when
-// the OK of the returned Rows has wire.StatusLastRowSent.
+// Fetch reads up to n rows from an open cursor. The cursor is exhausted when the OK packet of the returned Rows has wire.StatusLastRowSent set.
 func (s *Stmt) Fetch(ctx context.Context, n uint32, cols []wire.Column) (*Rows, error) {
 	p := wire.AppendFetch(nil, s.ID, n)
 	k, err := s.c.begin(ctx, p[0], p[1:])
@@ -105,9 +102,7 @@ func (s *Stmt) Fetch(ctx context.Context, n uint32, cols []wire.Column) (*Rows, 
 	return &Rows{k: k, cols: cols, values: make([][]byte, len(cols)), binary: true, inRows: true}, nil
 }
 
-// SendLongData sends a piece of a parameter's value ahead of the next execution,
-// whose own value of it is left out. The server does not answer: errors show at the
-// execution.
+// SendLongData sends part of a parameter value before the next execution, which then omits that value. The server sends no response and reports any error at execution.
 func (s *Stmt) SendLongData(ctx context.Context, param int, data []byte) error {
 	p := wire.AppendLongData(nil, wire.LongData{ID: s.ID, Param: uint16(param), Data: data})
 	k, err := s.c.begin(ctx, p[0], p[1:])
@@ -119,11 +114,11 @@ func (s *Stmt) SendLongData(ctx context.Context, param int, data []byte) error {
 
 // Reset drops the long data and closes the cursor.
 func (s *Stmt) Reset(ctx context.Context) error {
-	_, err := s.c.simple(ctx, wire.ComStmtReset, binary.LittleEndian.AppendUint32(nil, s.ID))
+	_, err := s.c.simpleCommand(ctx, wire.ComStmtReset, binary.LittleEndian.AppendUint32(nil, s.ID))
 	return err
 }
 
-// Close frees the statement on the server, which does not answer.
+// Close deallocates the statement. The server sends no response.
 func (s *Stmt) Close(ctx context.Context) error {
 	k, err := s.c.begin(ctx, wire.ComStmtClose, binary.LittleEndian.AppendUint32(nil, s.ID))
 	if err != nil {

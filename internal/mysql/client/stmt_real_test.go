@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// typesTable has every type whose text differs from its binary form, and some more.
+// typesTable includes every type whose text and binary encodings differ.
 const typesTable = `CREATE TABLE types (id INT PRIMARY KEY, t TINYINT, tu TINYINT UNSIGNED, b BOOL, s SMALLINT, m MEDIUMINT, mu MEDIUMINT UNSIGNED,
 	i INT, iz INT(7) UNSIGNED ZEROFILL, l BIGINT, lu BIGINT UNSIGNED, f FLOAT, fd FLOAT(9,3), d DOUBLE, dd DOUBLE(12,4), n DECIMAL(20,6),
 	y YEAR, da DATE, dt DATETIME, d3 DATETIME(3), d6 DATETIME(6), ts TIMESTAMP(2) NULL, ti TIME, t4 TIME(4), bi BIT(12),
@@ -58,7 +58,7 @@ func testPrepared(t *testing.T, e *env) {
 	}
 }
 
-// testOutParams calls a procedure whose OUT parameter comes as a result of its own, before the OK of the call.
+// testOutParams calls a procedure whose OUT parameter is returned as a separate result set before the final OK.
 func testOutParams(t *testing.T, c *client.Conn) {
 	t.Helper()
 	exec(t, c, "DROP PROCEDURE IF EXISTS outs")
@@ -84,8 +84,7 @@ func testOutParams(t *testing.T, c *client.Conn) {
 	}
 }
 
-// compareTextAndBinary runs a query in both protocols: the values must be the same,
-// and the binary rows must be those that AppendBinaryRow makes of the text.
+// compareTextAndBinary checks that a query returns the same values in both protocols, and that AppendBinaryRow reproduces the server's binary rows from the text.
 func compareTextAndBinary(t *testing.T, c *client.Conn, sql string) {
 	t.Helper()
 	cols, want, err := c.QueryAll(t.Context(), sql)
@@ -116,7 +115,7 @@ func compareTextAndBinary(t *testing.T, c *client.Conn, sql string) {
 		if err != nil {
 			t.Errorf("%s: row %d: %v", sql, i, err)
 		} else if !strings.Contains(sql, "float") && !bytes.Equal(raw, r.Raw()) {
-			t.Errorf("%s: row %d: made %x, the server made %x", sql, i, raw, r.Raw())
+			t.Errorf("%s: row %d: encoded %x, the server sent %x", sql, i, raw, r.Raw())
 		}
 	}
 	if err := r.Close(); err != nil {
@@ -176,7 +175,7 @@ func testParams(t *testing.T, c *client.Conn) {
 	if sql, err = params[3].AppendSQL([]byte("SELECT "), c.Status()&wire.StatusNoBackslashEscapes != 0); err != nil {
 		t.Fatal(err)
 	}
-	if got := one(t, c, string(sql)); got != want[3] {
+	if got := queryValue(t, c, string(sql)); got != want[3] {
 		t.Errorf("%s gives %q", sql, got)
 	}
 	exec(t, c, "SET sql_mode = ''")

@@ -2,11 +2,10 @@ package client
 
 import "context"
 
-// Packets is an answer that has no end, such as a replication stream. It takes the connection for good: after it the
-// connection can only be closed, by Close, or by Kill while another goroutine waits in Next.
+// Packets is an unbounded response, such as a replication stream. It occupies the connection permanently. End it with Conn.Close, or with Conn.Kill if another goroutine is blocked in Next.
 type Packets struct{ k *call }
 
-// Stream sends a command whose answer is one packet after the other until the server or the context ends it.
+// Stream sends a command and returns its response packets until the server or the context ends the stream.
 func (c *Conn) Stream(ctx context.Context, command byte, body ...[]byte) (*Packets, error) {
 	k, err := c.begin(ctx, command, body...)
 	if err != nil {

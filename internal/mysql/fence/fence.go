@@ -1,9 +1,6 @@
-// Package fence closes a server to writes from outside: its clients are cut off first, then it is made read-only, in the
-// order that never tells a client OK for a commit that nobody acknowledged. A tablet's own agent goes this way, and so does
-// whoever has to fence a server whose agent is dead.
+// Package fence blocks writes on a server by disconnecting its clients and making it read-only. The order of the steps guarantees that no client receives OK for a commit without a semi-sync ACK. A tablet's agent uses it locally, and Remote fences a server whose agent is down.
 //
-// It does not decide who is fenced, does not let commits of MySQL go that wait for an acknowledgement unless its caller does, and
-// restores nothing but what Reopen is told to. On MariaDB it does not hold back new logins: whoever fences repeats it for as long as there may be some.
+// On MySQL, commits that wait for an ACK stay blocked unless the caller sets Server.Release. A fence is undone only by an explicit Reopen. MariaDB continues to accept logins, so the caller must repeat the fence for as long as clients may connect.
 package fence
 
 import (
@@ -22,78 +19,73 @@ import (
 )
 
 const (
-	// releaseAfter is how long making a server read-only may wait behind commits that nobody acknowledges, before the
-	// caller may let them go: their clients have been cut off by then.
+	// releaseAfter is how long setting read_only may wait behind unacknowledged commits before Server.Release is called. Their clients are disconnected by then.
 	releaseAfter = 2 * time.Second
-	// stuckAfter is how long commits of others than the applications get to be acknowledged before their sessions are ended too, where
-	// only that keeps the server open to new logins, and stuckStep the pause between two looks for them.
-	stuckAfter = 100 * time.Millisecond
-	stuckStep  = 50 * time.Millisecond
-	// killTime bounds taking back a statement that did not come through.
-	killTime = 5 * time.Second
-	// room is how many more logins a server takes that is full, while it is being closed.
-	room = 4
-	// connectTime bounds the way to a server of another machine.
-	connectTime = time.Second
-	// errNoSuchThread is the servers' error for KILL of a connection that is gone.
+	// stuckAfter is how long commits of non-application users may wait for an ACK before their sessions are also killed. It applies only to servers without offline_mode, which keep accepting logins meanwhile. stuckPollInterval is the interval between checks for such commits.
+	stuckAfter        = 100 * time.Millisecond
+	stuckPollInterval = 50 * time.Millisecond
+	// killTimeout limits the time to cancel a statement that has not completed.
+	killTimeout = 5 * time.Second
+	// extraConnections is added to max_connections while fencing a server that has reached its limit.
+	extraConnections = 4
+	// connectTimeout limits the time to connect to a remote server.
+	connectTimeout = time.Second
+	// errNoSuchThread is the server error for KILL of a connection that no longer exists.
 	errNoSuchThread = 1094
 )
 
-// ErrBlocked says that clients were cut off, and that the server is not read-only, because writes or commits without
-// acknowledgement did not end in time. The attempt was taken back.
-var ErrBlocked = errors.New("making the server read-only waited for writes, or commits without acknowledgement, that did not end; it was taken back")
+// ErrBlocked indicates that clients were disconnected but the server is not read-only, because writes or unacknowledged commits did not finish in time. The attempt to set read_only was canceled.
+var ErrBlocked = errors.New("setting read_only timed out waiting for in-flight writes or unacknowledged commits")
 
-// Conn is a session of an administrator.
+// Conn is a session with administrative privileges.
 type Conn interface {
-	// Exec runs statements one after the other and stops at the first error.
+	// Exec runs statements in order and stops at the first error.
 	Exec(ctx context.Context, statements ...string) error
-	// States runs a query of two columns, sessions' numbers and what they do, and returns them by number.
+	// States runs a query that returns session IDs and states, and returns the states keyed by ID.
 	States(ctx context.Context, query string) (map[string]string, error)
-	// ID is the server's number of the session, for KILL.
+	// ID returns the session's connection ID, as used by KILL.
 	ID() uint32
 }
 
-// Server is one that can be fenced.
+// Server describes a server to fence.
 type Server struct {
 	Flavor *flavor.Flavor
-	// Apps are the users whose sessions are ended.
+	// Apps lists the application users whose sessions are killed.
 	Apps []string
-	// Session runs f on a session of its own.
+	// Session runs f on a dedicated session.
 	Session func(ctx context.Context, f func(Conn) error) error
-	// Release lets commits go that nobody acknowledges. If it is nil they stay in the way: the server can then
-	// acknowledge nothing, which is as good as a fence, and if an acknowledgement comes after all nothing is lost.
+	// Release unblocks commits that wait for a semi-sync ACK. If it is nil, they stay blocked. The server then cannot complete any commit, which is as effective as a fence, and a late ACK loses no data.
 	Release func(ctx context.Context, c Conn) error
 }
 
-// Fence cuts clients off and makes the server read-only. It works on two sessions, because the step that makes the server
-// read-only may wait for what the other one ends. When ctx ends first it fails with ErrBlocked.
+// Fence disconnects clients and makes the server read-only. It uses two sessions, because setting read_only may block until the other session kills the writers. It returns ErrBlocked if ctx ends first.
 func (s Server) Fence(ctx context.Context) error {
 	return s.Session(ctx, func(c1 Conn) error {
-		err := s.Session(ctx, func(c2 Conn) error { return s.steps(ctx, c1, c2) })
-		if !refused(err) {
+		err := s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
+		if !isTooManyConnections(err) {
 			return err
 		}
-		// The server takes no second login: without its clients it does, but for those of MariaDB whose commits wait.
-		if err := c1.Exec(ctx, s.Flavor.CutClients(s.Apps)...); err != nil {
-			return fmt.Errorf("cut off clients: %w", err)
+		// The server is at max_connections. Disconnecting clients frees their slots, except for MariaDB sessions whose commits wait for an ACK.
+		if err := c1.Exec(ctx, s.Flavor.DisconnectClients(s.Apps)...); err != nil {
+			return fmt.Errorf("disconnect clients: %w", err)
 		}
-		if err := c1.Exec(ctx, s.Flavor.MoreConnections(room)); err != nil {
-			return fmt.Errorf("make room for a second login: %w", err)
+		if err := c1.Exec(ctx, s.Flavor.AdjustMaxConnections(extraConnections)); err != nil {
+			return fmt.Errorf("raise max_connections for a second session: %w", err)
 		}
-		defer func() { _ = c1.Exec(context.WithoutCancel(ctx), s.Flavor.MoreConnections(-room)) }() // a few more do no harm
-		return s.Session(ctx, func(c2 Conn) error { return s.steps(ctx, c1, c2) })
+		defer func() { _ = c1.Exec(context.WithoutCancel(ctx), s.Flavor.AdjustMaxConnections(-extraConnections)) }() // a slightly higher limit is harmless
+		return s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
 	})
 }
 
-// refused tells the servers' error for too many connections.
-func refused(err error) bool {
+// isTooManyConnections reports whether err is the server's "Too many connections" error.
+func isTooManyConnections(err error) bool {
 	const errTooManyConnections = 1040
-	var my *wire.MySQLError
-	return errors.As(err, &my) && my.Errno == errTooManyConnections
+	var mysqlErr *wire.MySQLError
+	return errors.As(err, &mysqlErr) && mysqlErr.Errno == errTooManyConnections
 }
 
-func (s Server) steps(ctx context.Context, c1, c2 Conn) error {
-	var closing *Running
+func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {
+	var setReadOnly *AsyncStatement
 	free := c1
 	for _, step := range s.Flavor.Fence(s.Apps, nil, false) {
 		c, other := c1, c2
@@ -101,54 +93,51 @@ func (s Server) steps(ctx context.Context, c1, c2 Conn) error {
 			c, other = c2, c1
 		}
 		if step.MayBlock {
-			closing, free = Start(ctx, c, step.SQL), other
+			setReadOnly, free = Start(ctx, c, step.SQL), other
 			continue
 		}
 		if err := c.Exec(ctx, step.SQL); err != nil {
-			return s.takeBack(ctx, closing, free, fmt.Errorf("cut off clients: %w", err))
+			return s.abort(ctx, setReadOnly, free, fmt.Errorf("disconnect clients: %w", err))
 		}
 	}
-	if err := s.await(ctx, closing, free); err != nil {
+	if err := s.waitReadOnly(ctx, setReadOnly, free); err != nil {
 		return err
 	}
-	// Who logged in while the server was not read-only yet has found it open, and is to notice.
-	if err := s.cutAgain(ctx, free); err != nil {
+	// Clients that logged in before read_only took effect saw a writable server. Disconnect them so that they notice the change.
+	if err := s.disconnectNewClients(ctx, free); err != nil {
 		return fmt.Errorf("the server is read-only: %w", err)
 	}
 	return nil
 }
 
-// cutAgain cuts off who has come since clients were cut off, where the server lets them in; also when ctx has ended, as the server may be read-only
-// by now, and nobody looks at its clients again.
-func (s Server) cutAgain(ctx context.Context, c Conn) error {
+// disconnectNewClients disconnects clients that logged in during the fence, on servers without offline_mode. It runs even if ctx is done, because the server may already be read-only and its clients will not be checked again.
+func (s Server) disconnectNewClients(ctx context.Context, c Conn) error {
 	if s.Flavor.Has(flavor.OfflineMode) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
-	cut := func(c Conn) error { return c.Exec(ctx, s.Flavor.CutClients(s.Apps)...) }
-	if cut(c) == nil {
+	disconnect := func(c Conn) error { return c.Exec(ctx, s.Flavor.DisconnectClients(s.Apps)...) }
+	if disconnect(c) == nil {
 		return nil
 	}
-	if err := s.Session(ctx, cut); err != nil { // the other one may be broken
-		return fmt.Errorf("cut off clients that came while the server was being closed: %w", err)
+	if err := s.Session(ctx, disconnect); err != nil { // c may be broken
+		return fmt.Errorf("disconnect clients that connected during the fence: %w", err)
 	}
 	return nil
 }
 
-// Running is a statement that may wait in the server for long. Who has started one either takes its result or stops it.
-type Running struct {
-	on     Conn
+// AsyncStatement is a statement that runs in the background and may block in the server for a long time. The caller must either receive from Done or call Stop.
+type AsyncStatement struct {
+	conn   Conn
 	done   chan error
 	cancel context.CancelFunc
 }
 
-// Start runs a statement in the background; its session must not be used until the result is there. The end of ctx does not
-// stop it, because closing the session would leave the statement waiting in the server, which would carry it out whenever that is
-// possible: Stop ends it instead.
-func Start(ctx context.Context, c Conn, sql string) *Running {
+// Start runs a statement in the background. The caller must not use c until the statement finishes. Use Stop to cancel it. Cancellation of ctx is ignored, because merely closing the session would leave the statement waiting in the server, where it could take effect later.
+func Start(ctx context.Context, c Conn, sql string) *AsyncStatement {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	r := &Running{on: c, done: make(chan error, 1), cancel: cancel}
+	r := &AsyncStatement{conn: c, done: make(chan error, 1), cancel: cancel}
 	go func() {
 		defer cancel()
 		r.done <- c.Exec(ctx, sql)
@@ -157,17 +146,16 @@ func Start(ctx context.Context, c Conn, sql string) *Running {
 }
 
 // Done delivers the result of the statement, once.
-func (r *Running) Done() <-chan error { return r.done }
+func (r *AsyncStatement) Done() <-chan error { return r.done }
 
-// Stop ends the statement, whether ctx has ended or not, on a session of the administrator. through says that it had come through before. After
-// an error it may still wait in the server, and come through later. In any case its own session is free to be closed.
-func (r *Running) Stop(ctx context.Context, session func(context.Context, func(Conn) error) error) (through bool, err error) {
+// Stop kills the statement from another administrative session, even if ctx is done. completed reports whether the statement had already succeeded. After an error, the statement may still be waiting in the server and take effect later. In all cases its session may then be closed.
+func (r *AsyncStatement) Stop(ctx context.Context, session func(context.Context, func(Conn) error) error) (completed bool, err error) {
 	defer r.cancel()
-	kill, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTime)
+	kill, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	err = session(kill, func(c Conn) error {
-		err := c.Exec(kill, "KILL "+strconv.FormatUint(uint64(r.on.ID()), 10)) // no commit, so that it need not be done softly
-		if my := (*wire.MySQLError)(nil); errors.As(err, &my) && my.Errno == errNoSuchThread {
+		err := c.Exec(kill, "KILL "+strconv.FormatUint(uint64(r.conn.ID()), 10)) // not a commit, so KILL SOFT is unnecessary
+		if mysqlErr := (*wire.MySQLError)(nil); errors.As(err, &mysqlErr) && mysqlErr.Errno == errNoSuchThread {
 			return nil
 		}
 		return err
@@ -184,24 +172,23 @@ func (r *Running) Stop(ctx context.Context, session func(context.Context, func(C
 	return <-r.done == nil, err
 }
 
-// takeBack ends what is to make the server read-only, because something else has failed, and adds to the cause how that leaves the server.
-// closing may be nil.
-func (s Server) takeBack(ctx context.Context, closing *Running, free Conn, cause error) error {
-	if closing == nil {
+// abort cancels the pending read_only statement, if any, after another step has failed. It returns cause annotated with the resulting state of the server.
+func (s Server) abort(ctx context.Context, setReadOnly *AsyncStatement, free Conn, cause error) error {
+	if setReadOnly == nil {
 		return cause
 	}
-	through, err := s.stop(ctx, closing, free)
+	completed, err := s.stop(ctx, setReadOnly, free)
 	switch {
-	case through:
-		return errors.Join(fmt.Errorf("%w; the server is read-only", cause), s.cutAgain(ctx, free))
+	case completed:
+		return errors.Join(fmt.Errorf("%w; the server is read-only", cause), s.disconnectNewClients(ctx, free))
 	case err != nil:
-		return fmt.Errorf("%w; the server may become read-only yet, as that could not be taken back: %w", cause, err)
+		return fmt.Errorf("%w; the server may still become read-only, because the statement could not be canceled: %w", cause, err)
 	}
 	return fmt.Errorf("%w; the server is not read-only", cause)
 }
 
-// stop stops a statement from the free session, or if that is broken from a new one.
-func (s Server) stop(ctx context.Context, r *Running, free Conn) (through bool, err error) {
+// stop kills a statement from the free session, or from a new session if that fails.
+func (s Server) stop(ctx context.Context, r *AsyncStatement, free Conn) (completed bool, err error) {
 	return r.Stop(ctx, func(ctx context.Context, f func(Conn) error) error {
 		if err := f(free); err == nil {
 			return nil
@@ -210,55 +197,52 @@ func (s Server) stop(ctx context.Context, r *Running, free Conn) (through bool, 
 	})
 }
 
-// await waits for the step that may block. If it does, commits that wait for an acknowledgement are let go if the caller
-// does so, else the step is taken back when ctx ends.
-func (s Server) await(ctx context.Context, closing *Running, free Conn) error {
-	if ended, err := s.awaitOthers(ctx, closing, free); ended {
+// waitReadOnly waits for the read_only statement. If it stays blocked, waitReadOnly calls s.Release, if set, to unblock semi-sync waiters. The statement is canceled when ctx ends.
+func (s Server) waitReadOnly(ctx context.Context, setReadOnly *AsyncStatement, free Conn) error {
+	if ended, err := s.waitAndUnblock(ctx, setReadOnly, free); ended {
 		return err
 	}
 	if s.Release != nil && ctx.Err() == nil {
-		// On MariaDB the clients may have been cut off before the other step held back writers, so that one of them has come again
-		// and waits for an acknowledgement too. By now no new write can begin, and nobody may be told OK by letting commits go.
-		if err := s.cutAgain(ctx, free); err != nil {
-			return s.takeBack(ctx, closing, free, err)
+		// On MariaDB, a client may have reconnected before the read_only statement began to block writers, and may now be waiting for an ACK too. No new write can start at this point. Disconnect again so that no client receives OK when the waiters are unblocked.
+		if err := s.disconnectNewClients(ctx, free); err != nil {
+			return s.abort(ctx, setReadOnly, free, err)
 		}
 		if err := s.Release(ctx, free); err != nil {
-			return s.takeBack(ctx, closing, free, fmt.Errorf("let unacknowledged commits go: %w", err))
+			return s.abort(ctx, setReadOnly, free, fmt.Errorf("unblock semi-sync waiters: %w", err))
 		}
 	}
 	select {
-	case err := <-closing.Done():
-		return closed(err)
+	case err := <-setReadOnly.Done():
+		return wrapReadOnlyError(err)
 	case <-ctx.Done():
 	}
-	switch through, err := s.stop(ctx, closing, free); {
-	case through:
+	switch completed, err := s.stop(ctx, setReadOnly, free); {
+	case completed:
 		return nil
 	case err != nil:
-		return fmt.Errorf("%w, or could not be: %w", ErrBlocked, err)
+		return fmt.Errorf("%w, and the statement could not be canceled: %w", ErrBlocked, err)
 	}
 	return ErrBlocked
 }
 
-// awaitOthers waits until the step that may block has ended, or for releaseAfter at most. Where a server that is not read-only lets
-// clients in again, commits that wait for an acknowledgement would keep it open to them for as long as they wait, so they are let go.
-func (s Server) awaitOthers(ctx context.Context, closing *Running, free Conn) (ended bool, err error) {
+// waitAndUnblock waits up to releaseAfter for the read_only statement. A server without offline_mode would stay open to clients for as long as commits wait for an ACK, so those commits are unblocked.
+func (s Server) waitAndUnblock(ctx context.Context, setReadOnly *AsyncStatement, free Conn) (ended bool, err error) {
 	release := time.NewTimer(releaseAfter)
 	defer release.Stop()
-	look := time.NewTimer(stuckAfter)
-	defer look.Stop()
+	poll := time.NewTimer(stuckAfter)
+	defer poll.Stop()
 	for {
 		select {
-		case err := <-closing.Done():
-			return true, closed(err)
-		case <-look.C:
+		case err := <-setReadOnly.Done():
+			return true, wrapReadOnlyError(err)
+		case <-poll.C:
 			if s.Flavor.Has(flavor.OfflineMode) {
-				continue // nobody comes in
+				continue // clients cannot reconnect
 			}
-			if err := s.letGo(ctx, closing, free); err != nil {
-				return true, s.takeBack(ctx, closing, free, err)
+			if err := s.unblockSemiSyncWaiters(ctx, setReadOnly, free); err != nil {
+				return true, s.abort(ctx, setReadOnly, free, err)
 			}
-			look.Reset(stuckStep)
+			poll.Reset(stuckPollInterval)
 		case <-release.C:
 			return false, nil
 		case <-ctx.Done():
@@ -267,80 +251,78 @@ func (s Server) awaitOthers(ctx context.Context, closing *Running, free Conn) (e
 	}
 }
 
-// letGo lets commits go that wait for an acknowledgement, if the step that is to make the server read-only waits behind them. From then on no
-// write begins, and whoever is in the middle of one is cut off first, administrators and heartbeats too: so nobody is told OK.
-func (s Server) letGo(ctx context.Context, closing *Running, free Conn) error {
+// unblockSemiSyncWaiters unblocks commits that wait for an ACK if the read_only statement is queued behind them, at which point no new write can start. It first kills all sessions with a write in flight, including administrators and heartbeats, so that none receives OK.
+func (s Server) unblockSemiSyncWaiters(ctx context.Context, setReadOnly *AsyncStatement, free Conn) error {
 	states, err := free.States(ctx, s.Flavor.StatesQuery())
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
-		return fmt.Errorf("look for commits without acknowledgement: %w", err)
+		return fmt.Errorf("list unacknowledged commits: %w", err)
 	}
-	awaits := slices.ContainsFunc(slices.Collect(maps.Values(states)), s.Flavor.AwaitsAck)
-	if !awaits || !s.Flavor.IsWaiting(states[number(closing.on)]) {
+	awaitingAck := slices.ContainsFunc(slices.Collect(maps.Values(states)), s.Flavor.AwaitsAck)
+	if !awaitingAck || !s.Flavor.IsWaitingForGlobalLock(states[sessionID(setReadOnly.conn)]) {
 		return nil
 	}
-	// Once it is begun it is done: a half of it would tell somebody OK.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTime)
+	// Ignore cancellation from here on. Stopping halfway could return OK to a client.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
-	if err := s.cutAgain(ctx, free); err != nil {
+	if err := s.disconnectNewClients(ctx, free); err != nil {
 		return err
 	}
 	writers, err := free.States(ctx, s.Flavor.WritersQuery())
 	if err != nil {
-		return fmt.Errorf("look for writes under way: %w", err)
+		return fmt.Errorf("list in-flight writes: %w", err)
 	}
 	maps.DeleteFunc(states, func(_, state string) bool { return !s.Flavor.IsStuckCommit(state) }) // DDL has no transaction open
 	maps.Copy(writers, states)
 	for id := range writers {
 		if err := kill(ctx, free, s.Flavor, id); err != nil {
-			return fmt.Errorf("end a write under way: %w", err)
+			return fmt.Errorf("kill in-flight write: %w", err)
 		}
 	}
-	if err := free.Exec(ctx, s.Flavor.LetCommitsGo()); err != nil {
-		return fmt.Errorf("let unacknowledged commits go: %w", err)
+	if err := free.Exec(ctx, s.Flavor.UnblockSemiSyncWaiters()); err != nil {
+		return fmt.Errorf("unblock semi-sync waiters: %w", err)
 	}
 	return nil
 }
 
-// number is that of a session as the server lists it.
-func number(c Conn) string { return strconv.FormatUint(uint64(c.ID()), 10) }
+// sessionID returns the ID of c as shown in the process list.
+func sessionID(c Conn) string { return strconv.FormatUint(uint64(c.ID()), 10) }
 
-// kill ends a session, if it is there still.
+// kill kills a session if it still exists.
 func kill(ctx context.Context, c Conn, fl *flavor.Flavor, id string) error {
 	n, err := strconv.ParseUint(id, 10, 64)
 	if err != nil {
-		return fmt.Errorf("the number of a session: %w", err)
+		return fmt.Errorf("parse session ID: %w", err)
 	}
 	err = c.Exec(ctx, fl.Kill(n))
-	if my := (*wire.MySQLError)(nil); errors.As(err, &my) && my.Errno == errNoSuchThread {
+	if mysqlErr := (*wire.MySQLError)(nil); errors.As(err, &mysqlErr) && mysqlErr.Errno == errNoSuchThread {
 		return nil
 	}
 	return err
 }
 
-func closed(err error) error {
+func wrapReadOnlyError(err error) error {
 	if err != nil {
 		return fmt.Errorf("make the server read-only: %w", err)
 	}
 	return nil
 }
 
-// Account is who logs in.
+// Account holds login credentials.
 type Account struct{ User, Password string }
 
-// Remote fences a server over the network with the account of the administrator, whatever its agent does. Sessions of the
-// users apps are ended. It fails with ErrBlocked if the server has no clients any more and is not read-only either. wasOpen
-// says that clients could write to it before, whether or not it fails; of a server that has lost its clients to an earlier attempt, and is not
-// read-only, it says so too. A server that is well gets up to patience to become read-only before its clients are cut off, so that their writes end in order.
-func Remote(ctx context.Context, addr string, admin Account, apps []string, patience time.Duration) (wasOpen bool, err error) {
+// Remote fences a server over the network as admin, bypassing its agent, and kills the sessions of the users in apps. The server first gets up to gracePeriod to become read-only with its clients connected, so that in-flight writes finish cleanly.
+//
+// It returns ErrBlocked if the clients were disconnected but the server is not read-only. wasWritable reports whether read_only was off at the start, even if the fence then fails. It is therefore also true after an earlier attempt that only disconnected the clients.
+func Remote(ctx context.Context, addr string, admin Account, apps []string, gracePeriod time.Duration) (wasWritable bool, err error) {
 	first, fl, err := dial(ctx, addr, admin)
 	if err != nil {
 		return false, fmt.Errorf("fence the server at %s: %w", addr, err)
 	}
 	defer first.Close()
-	if wasOpen, err = writable(ctx, first); err != nil {
+	if wasWritable, err = writable(ctx, first); err != nil {
 		return false, fmt.Errorf("fence the server at %s: %w", addr, err)
 	}
 	unused := first
@@ -356,76 +338,74 @@ func Remote(ctx context.Context, addr string, admin Account, apps []string, pati
 		}
 		return f(session{c})
 	}}
-	if wasOpen && patience > 0 {
-		if err := server.letEnd(ctx, patience); err != nil {
+	if wasWritable && gracePeriod > 0 {
+		if err := server.setReadOnlyGracefully(ctx, gracePeriod); err != nil {
 			return true, fmt.Errorf("fence the server at %s: %w", addr, err)
 		}
 	}
 	err = server.Fence(ctx)
 	if err != nil {
-		return wasOpen, fmt.Errorf("fence the server at %s: %w", addr, err)
+		return wasWritable, fmt.Errorf("fence the server at %s: %w", addr, err)
 	}
-	return wasOpen, nil
+	return wasWritable, nil
 }
 
-// letEnd makes the server read-only while its clients are there, if the writes under way end within patience, and lets those that come then be
-// refused: a client that is cut off instead cannot know what became of its write.
-func (s Server) letEnd(ctx context.Context, patience time.Duration) error {
+// setReadOnlyGracefully sets read_only without disconnecting clients if in-flight writes finish within gracePeriod. It then waits for further writes to be rejected, because a disconnected client cannot know the outcome of its write.
+func (s Server) setReadOnlyGracefully(ctx context.Context, gracePeriod time.Duration) error {
 	return s.Session(ctx, func(c Conn) error {
-		closing := Start(ctx, c, s.Flavor.ReadOnly()[0])
-		late := time.NewTimer(patience)
-		defer late.Stop()
+		setReadOnly := Start(ctx, c, s.Flavor.ReadOnly()[0])
+		timer := time.NewTimer(gracePeriod)
+		defer timer.Stop()
 		select {
-		case err := <-closing.Done():
+		case err := <-setReadOnly.Done():
 			if err == nil {
-				_, _ = s.Quiet(ctx, c) // clients are cut off next, whatever came of it
+				_, _ = s.Drain(ctx, c) // clients are disconnected next in any case
 			}
-			return closed(err)
-		case <-late.C:
+			return wrapReadOnlyError(err)
+		case <-timer.C:
 		case <-ctx.Done():
 		}
-		_, err := closing.Stop(ctx, s.Session)
+		_, err := setReadOnly.Stop(ctx, s.Session)
 		return err
 	})
 }
 
-// ErrRestarted says that a server has been started anew since it was fenced: it is its agent's to open.
-var ErrRestarted = errors.New("the server was started anew since it was fenced")
+// ErrRestarted indicates that the server restarted after it was fenced. Only its agent may make it writable.
+var ErrRestarted = errors.New("the server restarted after it was fenced")
 
-// Reopen lets applications in again to a server that Remote has fenced since then, from an open state. It does so without its agent,
-// so only whoever is certain that nobody else was chosen meanwhile may call it.
+// Reopen undoes Remote on a server that was writable before the fence. since is the time elapsed since the fence. Reopen bypasses the agent, so the caller must be certain that no other primary has been elected.
 func Reopen(ctx context.Context, addr string, admin Account, since time.Duration) error {
 	c, fl, err := dial(ctx, addr, admin)
 	if err != nil {
-		return fmt.Errorf("open the server at %s again: %w", addr, err)
+		return fmt.Errorf("unfence the server at %s: %w", addr, err)
 	}
 	defer c.Close()
 	_, rows, err := c.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Uptime'")
 	if err == nil && len(rows) != 1 {
-		err = fmt.Errorf("%d rows instead of one", len(rows))
+		err = fmt.Errorf("got %d rows, expected one", len(rows))
 	}
 	if err != nil {
-		return fmt.Errorf("ask the server at %s since when it runs: %w", addr, err)
+		return fmt.Errorf("query uptime of the server at %s: %w", addr, err)
 	}
 	seconds, err := strconv.ParseInt(rows[0][1].String(), 10, 64)
 	if err != nil {
-		return fmt.Errorf("ask the server at %s since when it runs: %w", addr, err)
+		return fmt.Errorf("query uptime of the server at %s: %w", addr, err)
 	}
 	if time.Duration(seconds)*time.Second < since {
-		return fmt.Errorf("open the server at %s again: %w", addr, ErrRestarted)
+		return fmt.Errorf("unfence the server at %s: %w", addr, ErrRestarted)
 	}
-	open := fl.Open()
-	if fl.IsMariaDB() { // whoever fenced it may have been cut off in the middle of letting commits go
-		open = append([]string{fl.LetCommitsWait()}, open...)
+	open := fl.Unfence()
+	if fl.IsMariaDB() { // an interrupted fence may have left semi-sync disabled
+		open = append([]string{fl.RestoreSemiSync()}, open...)
 	}
 	if err := (session{c}).Exec(ctx, open...); err != nil {
-		return fmt.Errorf("open the server at %s again: %w", addr, err)
+		return fmt.Errorf("unfence the server at %s: %w", addr, err)
 	}
 	return nil
 }
 
 func dial(ctx context.Context, addr string, admin Account) (*client.Conn, *flavor.Flavor, error) {
-	c, err := client.Dial(ctx, client.Config{Network: "tcp", Addr: addr, User: admin.User, Password: admin.Password, ConnectTimeout: connectTime})
+	c, err := client.Dial(ctx, client.Config{Network: "tcp", Addr: addr, User: admin.User, Password: admin.Password, ConnectTimeout: connectTimeout})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -437,20 +417,20 @@ func dial(ctx context.Context, addr string, admin Account) (*client.Conn, *flavo
 	return c, fl, nil
 }
 
-// writable says whether a server takes writes of applications.
+// writable reports whether read_only is off.
 func writable(ctx context.Context, c *client.Conn) (bool, error) {
 	_, rows, err := c.QueryAll(ctx, "SELECT @@GLOBAL.read_only")
 	if err == nil && len(rows) != 1 {
-		err = fmt.Errorf("%d rows instead of one", len(rows))
+		err = fmt.Errorf("got %d rows, expected one", len(rows))
 	}
 	if err != nil {
-		return false, fmt.Errorf("ask whether it is read-only: %w", err)
+		return false, fmt.Errorf("query read_only: %w", err)
 	}
-	said := rows[0][0].String() // newer versions of MariaDB say OFF
-	return said == "0" || strings.EqualFold(said, "OFF"), nil
+	readOnly := rows[0][0].String() // newer MariaDB versions return OFF
+	return readOnly == "0" || strings.EqualFold(readOnly, "OFF"), nil
 }
 
-// session makes a connection a Conn.
+// session adapts a client.Conn to the Conn interface.
 type session struct{ c *client.Conn }
 
 func (s session) ID() uint32 { return s.c.ConnectionID() }

@@ -15,30 +15,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// server is a model of one whose clients come again at once. Commits wait for an acknowledgement that does not come until they are let go.
+// server is a fake server whose clients reconnect immediately. Commits never get an ACK and block until semi-sync is disabled.
 type server struct {
 	mu sync.Mutex
-	// waiting are clients whose commits wait, gone the commits that wait and whose clients were cut off.
-	waiting, gone int
-	// toldOK is how many of them were told OK.
-	toldOK int
-	// late is how many come in between the first cut and the moment from which on writers are held back.
+	// waiting counts blocked commits whose client is connected, and orphaned those whose client was disconnected.
+	waiting, orphaned int
+	// falseOKs counts the clients that received OK for an unacknowledged commit.
+	falseOKs int
+	// late is the number of clients that reconnect between the first disconnect and the blocking of writers.
 	late int
-	// fails has for the beginning of a statement what it fails with, hangs the beginnings of those that wait until their session is closed.
+	// fails maps statement prefixes to injected errors. hangs lists the prefixes of statements that block until their session is closed.
 	fails map[string]error
 	hangs []string
-	// stuck says that something else is in the way.
+	// stuck blocks the read_only statement for a reason unrelated to semi-sync.
 	stuck bool
-	// beats says that a commit of an administrator, session 99, waits for an acknowledgement.
-	beats bool
-	// closing are the sessions in which a statement waits to make the server read-only, killed those that were ended.
-	closing, killed map[uint32]bool
-	readOnly        bool
-	sessions        uint32
-	did             []string
+	// heartbeatWaiting is true if an administrator's commit (session 99) is waiting for an ACK.
+	heartbeatWaiting bool
+	// settingReadOnly holds the sessions with a pending read_only statement, and killed the sessions that were killed.
+	settingReadOnly, killed map[uint32]bool
+	readOnly                bool
+	sessions                uint32
+	executed                []string
 }
 
-// errKilled is what a statement fails with whose session was ended.
+// errKilled is returned by a statement whose session was killed.
 var errKilled = errors.New("killed")
 
 type session struct {
@@ -49,8 +49,8 @@ type session struct {
 
 func (s *server) session(_ context.Context, f func(fence.Conn) error) error {
 	s.mu.Lock()
-	if s.sessions++; s.closing == nil {
-		s.closing, s.killed = make(map[uint32]bool), make(map[uint32]bool)
+	if s.sessions++; s.settingReadOnly == nil {
+		s.settingReadOnly, s.killed = make(map[uint32]bool), make(map[uint32]bool)
 	}
 	c := session{s, s.sessions, new(bool)}
 	s.mu.Unlock()
@@ -67,10 +67,10 @@ func (c session) Exec(ctx context.Context, statements ...string) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := c.s.take(sql); err != nil {
+		if err := c.s.apply(sql); err != nil {
 			return err
 		}
-		if slices.ContainsFunc(c.s.hangs, func(begin string) bool { return strings.HasPrefix(sql, begin) }) {
+		if slices.ContainsFunc(c.s.hangs, func(prefix string) bool { return strings.HasPrefix(sql, prefix) }) {
 			<-ctx.Done()
 			*c.broken = true
 			return ctx.Err()
@@ -84,37 +84,37 @@ func (c session) Exec(ctx context.Context, statements ...string) error {
 	return nil
 }
 
-// States: one commit leads those that wait, and is the administrator's if one of his waits.
+// States shows one blocked commit as the group commit leader, preferring the administrator's.
 func (c session) States(_ context.Context, query string) (map[string]string, error) {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	out := map[string]string{}
 	if !strings.Contains(query, "INNODB_TRX") {
 		out[strconv.FormatUint(uint64(c.id), 10)] = "starting"
-		for id, waits := range c.s.closing {
+		for id, waits := range c.s.settingReadOnly {
 			if waits {
 				out[strconv.FormatUint(uint64(id), 10)] = "Waiting for backup lock"
 			}
 		}
 	}
-	for i := range c.s.waiting + c.s.gone {
+	for i := range c.s.waiting + c.s.orphaned {
 		out[strconv.Itoa(100+i)] = "Commit"
 	}
-	if leader := "Waiting for semi-sync ACK from slave"; c.s.beats {
+	if leader := "Waiting for semi-sync ACK from slave"; c.s.heartbeatWaiting {
 		out["99"] = leader
-	} else if c.s.waiting+c.s.gone > 0 {
+	} else if c.s.waiting+c.s.orphaned > 0 {
 		out["100"] = leader
 	}
 	return out, nil
 }
 
-// take notes a statement, and does what one does that does not wait.
-func (s *server) take(sql string) error {
+// apply records a statement and applies its non-blocking effects.
+func (s *server) apply(sql string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.did = append(s.did, sql)
-	for begin, err := range s.fails {
-		if strings.HasPrefix(sql, begin) {
+	s.executed = append(s.executed, sql)
+	for prefix, err := range s.fails {
+		if strings.HasPrefix(sql, prefix) {
 			return err
 		}
 	}
@@ -125,7 +125,7 @@ func (s *server) take(sql string) error {
 	}
 	switch {
 	case strings.HasPrefix(sql, "KILL SOFT USER"):
-		s.gone, s.waiting, s.late = s.gone+s.waiting, s.late, 0
+		s.orphaned, s.waiting, s.late = s.orphaned+s.waiting, s.late, 0
 	case soft || hard:
 		n, err := strconv.Atoi(id)
 		if err != nil {
@@ -133,18 +133,18 @@ func (s *server) take(sql string) error {
 		}
 		s.killed[uint32(n)] = true
 		if hard {
-			delete(s.closing, uint32(n))
+			delete(s.settingReadOnly, uint32(n))
 		}
 	case strings.Contains(sql, "master_enabled=OFF"):
-		if s.toldOK += s.waiting; s.beats && !s.killed[99] {
-			s.toldOK++
+		if s.falseOKs += s.waiting; s.heartbeatWaiting && !s.killed[99] {
+			s.falseOKs++
 		}
-		s.waiting, s.gone, s.beats = 0, 0, false
+		s.waiting, s.orphaned, s.heartbeatWaiting = 0, 0, false
 	}
 	return nil
 }
 
-// wait makes the server read-only when no commit waits any more. A session that is closed by its client leaves the statement waiting.
+// wait makes the server read-only once no commit is blocked. If the client closes the session, the statement stays pending.
 func (s *server) wait(ctx context.Context, id uint32) error {
 	for waits := true; waits; {
 		s.mu.Lock()
@@ -152,10 +152,10 @@ func (s *server) wait(ctx context.Context, id uint32) error {
 			s.mu.Unlock()
 			return errKilled
 		}
-		waits = s.waiting+s.gone > 0 || s.stuck || s.beats
+		waits = s.waiting+s.orphaned > 0 || s.stuck || s.heartbeatWaiting
 		s.readOnly = s.readOnly || !waits
-		if s.closing[id] = waits; !waits {
-			delete(s.closing, id)
+		if s.settingReadOnly[id] = waits; !waits {
+			delete(s.settingReadOnly, id)
 		}
 		s.mu.Unlock()
 		select {
@@ -176,76 +176,75 @@ func mariaDB(t *testing.T) *flavor.Flavor {
 	return fl
 }
 
-// TestNobodyIsToldOK: where clients may come again to a server that is not read-only, commits that nobody acknowledges do not keep it open,
-// whoever's they are. Who waits is cut off before they are let go, also a client that came while the server was being closed.
-func TestNobodyIsToldOK(t *testing.T) {
+// TestFenceNeverReturnsOKForUnacknowledgedCommit checks that unacknowledged commits of any user cannot keep a MariaDB server writable. Their clients must be disconnected before the commits are unblocked, including a client that reconnected during the fence.
+func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 	for name, s := range map[string]*server{
-		"clients": {waiting: 3}, "one comes again": {waiting: 3, late: 1}, "a heartbeat": {waiting: 1, beats: true}, "nobody waits": {},
+		"clients": {waiting: 3}, "client reconnects": {waiting: 3, late: 1}, "a heartbeat": {waiting: 1, heartbeatWaiting: true}, "no blocked commits": {},
 		"the session breaks": {waiting: 2, hangs: []string{"BEGIN NOT ATOMIC"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				err := fence.Server{Flavor: mariaDB(t), Apps: []string{"app"}, Session: s.session}.Fence(t.Context())
 				if (err != nil) != (s.hangs != nil) || !s.readOnly {
-					t.Errorf("read-only: %v, %v, after %v", s.readOnly, err, s.did)
+					t.Errorf("read-only: %v, %v, after %v", s.readOnly, err, s.executed)
 				}
-				if s.toldOK != 0 {
-					t.Errorf("%d clients were told OK for commits that nobody acknowledged, after %v", s.toldOK, s.did)
+				if s.falseOKs != 0 {
+					t.Errorf("%d clients received OK for unacknowledged commits, after %v", s.falseOKs, s.executed)
 				}
 			})
 		})
 	}
 }
 
-// TestNothingIsLeftRunning: whatever a fence fails with, nothing is left in the server that closes it later, and the error says how it is left.
-func TestNothingIsLeftRunning(t *testing.T) {
+// TestFailedFenceCancelsPendingStatement checks that a failed fence leaves no statement that could make the server read-only later, and that the error describes the server's state.
+func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 	boom := errors.New("boom")
 	release := func(err error) func(context.Context, fence.Conn) error {
 		return func(context.Context, fence.Conn) error { return err }
 	}
 	for name, tt := range map[string]struct {
-		server  *server
-		release func(context.Context, fence.Conn) error
-		want    error
-		says    string
-		// pending says that the server has a statement left that may close it later.
+		server   *server
+		release  func(context.Context, fence.Conn) error
+		want     error
+		wantText string
+		// pending is true if the read_only statement is expected to remain in the server.
 		pending bool
 	}{
-		"clients are not cut off": {server: &server{waiting: 1, fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, says: "the server is not read-only"},
-		"commits are not let go":  {server: &server{stuck: true}, release: release(boom), want: boom, says: "the server is not read-only"},
-		"commits stay":            {server: &server{stuck: true}, want: fence.ErrBlocked},
-		"the way to the server is closed in the middle": {
-			server: &server{stuck: true, hangs: []string{"KILL SOFT USER"}}, want: context.DeadlineExceeded, says: "the server is not read-only",
+		"disconnect fails":     {server: &server{waiting: 1, fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, wantText: "the server is not read-only"},
+		"release fails":        {server: &server{stuck: true}, release: release(boom), want: boom, wantText: "the server is not read-only"},
+		"commits stay blocked": {server: &server{stuck: true}, want: fence.ErrBlocked},
+		"connection hangs during the fence": {
+			server: &server{stuck: true, hangs: []string{"KILL SOFT USER"}}, want: context.DeadlineExceeded, wantText: "the server is not read-only",
 		},
-		"nothing can be ended": {
-			server: &server{stuck: true, fails: map[string]error{"KILL 1": boom}}, want: boom, says: "could not be", pending: true,
+		"kill fails": {
+			server: &server{stuck: true, fails: map[string]error{"KILL 1": boom}}, want: boom, wantText: "could not be", pending: true,
 		},
-		"nothing is in the way":                              {server: &server{}},
-		"clients are not cut off, and nothing is in the way": {server: &server{fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, says: "the server is "},
+		"not blocked":                        {server: &server{}},
+		"disconnect fails while not blocked": {server: &server{fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, wantText: "the server is "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 				defer cancel()
 				err := fence.Server{Flavor: mariaDB(t), Apps: []string{"app"}, Session: tt.server.session, Release: tt.release}.Fence(ctx)
-				if !errors.Is(err, tt.want) || err != nil && !strings.Contains(err.Error(), tt.says) {
-					t.Errorf("got %v, want %v that says %q", err, tt.want, tt.says)
+				if !errors.Is(err, tt.want) || err != nil && !strings.Contains(err.Error(), tt.wantText) {
+					t.Errorf("got %v, want %v containing %q", err, tt.want, tt.wantText)
 				}
 				tt.server.mu.Lock()
 				defer tt.server.mu.Unlock()
-				if left := len(tt.server.closing) > 0; left != tt.pending {
-					t.Errorf("a statement waits to close the server: %v, after %v", left, tt.server.did)
+				if left := len(tt.server.settingReadOnly) > 0; left != tt.pending {
+					t.Errorf("read_only statement pending: %v, after %v", left, tt.server.executed)
 				}
-				if says := err == nil || strings.Contains(err.Error(), "the server is read-only"); says != tt.server.readOnly {
-					t.Errorf("it is read-only: %v, and %v is said", tt.server.readOnly, err)
+				if wantText := err == nil || strings.Contains(err.Error(), "the server is read-only"); wantText != tt.server.readOnly {
+					t.Errorf("read-only is %v, but the error is %v", tt.server.readOnly, err)
 				}
 			})
 		})
 	}
 }
 
-// TestStopThatComesTooLate: what has come through before it is stopped is told as such.
-func TestStopThatComesTooLate(t *testing.T) {
+// TestStopAfterCompletion checks that Stop reports a statement that had already succeeded.
+func TestStopAfterCompletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{}
 		err := s.session(t.Context(), func(c fence.Conn) error {
@@ -253,9 +252,9 @@ func TestStopThatComesTooLate(t *testing.T) {
 			synctest.Wait()
 			ended, cancel := context.WithCancel(t.Context())
 			cancel()
-			through, err := r.Stop(ended, s.session)
-			if !through {
-				t.Error("it has come through")
+			completed, err := r.Stop(ended, s.session)
+			if !completed {
+				t.Error("Stop did not report the statement as completed")
 			}
 			return err
 		})

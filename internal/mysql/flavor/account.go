@@ -6,21 +6,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Role is what an account of Pelorus is for.
+// Role is the purpose of an account that Pelorus manages.
 type Role uint8
 
-// The four accounts that each server has.
+// Every server has one account for each role.
 const (
-	RoleApp    Role = iota // gateways, on behalf of applications: the keyspace's database, and redo and decision rows
-	RoleDBA                // the agent and control: everything that steering a server needs
-	RoleRepl               // receivers of replicas
+	RoleApp    Role = iota // gateways: the keyspace database and the redo and decision tables
+	RoleDBA                // agents and control nodes: server administration
+	RoleRepl               // replication connections
 	RoleStream             // change streams and copies between shards
 )
 
-// Sidecar is Pelorus' own database in each server.
+// Sidecar is the name of the internal Pelorus database on each server.
 const Sidecar = "_pelorus"
 
-// Account is a server account as it should be.
+// Account is the desired state of a server account.
 type Account struct {
 	User     string
 	Host     string // "%" if empty
@@ -28,7 +28,7 @@ type Account struct {
 	Role     Role
 }
 
-// name is 'user'@'host'.
+// name returns 'user'@'host'.
 func (a Account) name() string {
 	host := a.Host
 	if host == "" {
@@ -37,16 +37,15 @@ func (a Account) name() string {
 	return value.String(a.User) + "@" + value.String(host)
 }
 
-// AuthPlugin is how Pelorus' accounts log in: the strongest that client and server have in common.
+// AuthPlugin returns the authentication plugin for Pelorus accounts, the strongest that both client and server support.
 func (f *Flavor) AuthPlugin() string {
-	if f.my(8, 0, 4) {
+	if f.mysqlAtLeast(8, 0, 4) {
 		return "caching_sha2_password"
 	}
 	return "mysql_native_password"
 }
 
-// CreateAccount are the statements that create an account or set its password anew, without grants. Run them with
-// sql_log_bin=0: each agent creates the accounts on its own server.
+// CreateAccount returns the statements that create an account or reset its password, without grants. Run them with sql_log_bin=0, because each agent creates the accounts on its own server.
 func (f *Flavor) CreateAccount(a Account) []string {
 	auth := " IDENTIFIED WITH " + f.AuthPlugin() + " BY " + value.String(a.Password)
 	if f.IsMariaDB() {
@@ -55,44 +54,41 @@ func (f *Flavor) CreateAccount(a Account) []string {
 	return []string{"CREATE USER IF NOT EXISTS " + a.name() + auth, "ALTER USER " + a.name() + auth}
 }
 
-// DropAccount is the statement that removes an account, if it exists.
+// DropAccount returns the statement that drops an account if it exists.
 func (f *Flavor) DropAccount(a Account) string { return "DROP USER IF EXISTS " + a.name() }
 
-// Grants are the statements that give an account what its role needs on a server that holds the database of a keyspace. The
-// sidecar's tables redo and decision must exist. Granting again changes nothing.
+// Grants returns idempotent statements that grant an account the privileges of its role for the given keyspace database. The sidecar tables redo and decision must exist.
 func (f *Flavor) Grants(a Account, database string) []string {
 	to := " TO " + a.name()
 	db := "`" + grantPattern(database) + "`.*"
-	side := "`" + Sidecar + "`"
+	sidecar := "`" + Sidecar + "`"
 	switch a.Role {
 	case RoleApp:
-		// No SESSION_VARIABLES_ADMIN: it would let an application write past the binary log (sql_log_bin=0). PROCESS is
-		// what mysqldump asks for; it shows nothing that the same account could not see in its other sessions.
+		// SESSION_VARIABLES_ADMIN is withheld because it would let an application bypass the binlog (sql_log_bin=0). mysqldump requires PROCESS, which reveals nothing that the account could not see in its other sessions.
 		out := []string{
 			"GRANT " + appPrivileges + " ON " + db + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + side + ".`redo`" + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + side + ".`decision`" + to,
+			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
+			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`decision`" + to,
 			"GRANT PROCESS ON *.*" + to,
 		}
 		return out
 	case RoleDBA:
 		return []string{"GRANT " + strings.Join(f.dbaPrivileges(), ", ") + " ON *.*" + to + " WITH GRANT OPTION"}
 	case RoleRepl:
-		// An offline MySQL server ends the dump threads of accounts without CONNECTION_ADMIN, and its replicas would never
-		// reach the last position.
-		if f.my(8, 0, 0) {
+		// offline_mode kills the dump threads of accounts without CONNECTION_ADMIN, which would keep replicas from reaching the final position.
+		if f.mysqlAtLeast(8, 0, 0) {
 			return []string{"GRANT REPLICATION SLAVE, CONNECTION_ADMIN ON *.*" + to}
 		}
 		return []string{"GRANT REPLICATION SLAVE ON *.*" + to}
 	case RoleStream:
 		reads := "GRANT REPLICATION SLAVE, REPLICATION CLIENT" // MariaDB has called the latter BINLOG MONITOR since 10.5
-		if f.my(8, 0, 0) {
+		if f.mysqlAtLeast(8, 0, 0) {
 			reads += ", CONNECTION_ADMIN"
 		}
 		return []string{
 			reads + " ON *.*" + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, CREATE TEMPORARY TABLES, LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + side + ".*" + to,
+			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".*" + to,
 		}
 	}
 	return nil
@@ -101,7 +97,7 @@ func (f *Flavor) Grants(a Account, database string) []string {
 const appPrivileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER, CREATE TEMPORARY TABLES, LOCK TABLES, EXECUTE, " +
 	"CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EVENT, TRIGGER"
 
-// dbaPrivileges are all that the agent and control use; neither FILE nor SUPER is among them.
+// dbaPrivileges returns the privileges that agents and control nodes need. They include neither FILE nor SUPER.
 func (f *Flavor) dbaPrivileges() []string {
 	common := []string{
 		"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "RELOAD", "SHUTDOWN", "PROCESS", "REFERENCES", "INDEX", "ALTER",
@@ -116,25 +112,25 @@ func (f *Flavor) dbaPrivileges() []string {
 		"REPLICATION_APPLIER", "REPLICATION_SLAVE_ADMIN", "SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN", "XA_RECOVER_ADMIN")
 }
 
-// grantPattern writes a database's name as GRANT takes it, where _ and % would match any characters.
+// grantPattern escapes a database name for GRANT, which treats _ and % as wildcards.
 func grantPattern(name string) string {
 	return strings.NewReplacer("`", "``", "_", `\_`, "%", `\%`).Replace(name)
 }
 
-// AccountLocked is the query that says, in one row, whether an account may not log in: 1 or 0.
+// AccountLocked returns a query that yields 1 if the account is locked and 0 otherwise.
 func (f *Flavor) AccountLocked(a Account) string {
 	host := a.Host
 	if host == "" {
 		host = "%"
 	}
-	whose := " WHERE User = " + value.String(a.User) + " AND Host = " + value.String(host)
+	where := " WHERE User = " + value.String(a.User) + " AND Host = " + value.String(host)
 	if f.IsMariaDB() {
-		return "SELECT IFNULL(JSON_VALUE(Priv, '$.account_locked'), 0) = 1 FROM mysql.global_priv" + whose
+		return "SELECT IFNULL(JSON_VALUE(Priv, '$.account_locked'), 0) = 1 FROM mysql.global_priv" + where
 	}
-	return "SELECT account_locked = 'Y' FROM mysql.user" + whose
+	return "SELECT account_locked = 'Y' FROM mysql.user" + where
 }
 
-// LockAccount is the statement that keeps an account from logging in, or lets it again. Sessions that it has go on.
+// LockAccount returns the statement that locks or unlocks an account. Existing sessions are not affected.
 func (f *Flavor) LockAccount(a Account, lock bool) string {
 	if lock {
 		return "ALTER USER " + a.name() + " ACCOUNT LOCK"
@@ -142,11 +138,11 @@ func (f *Flavor) LockAccount(a Account, lock bool) string {
 	return "ALTER USER " + a.name() + " ACCOUNT UNLOCK"
 }
 
-// Errors of servers to whose account is locked.
+// Error codes for a login to a locked account.
 const (
 	errLockedMySQL   = 3118
 	errLockedMariaDB = 4151
 )
 
-// IsAccountLocked says whether an error of a login is that its account is locked.
+// IsAccountLocked reports whether a login error code means that the account is locked.
 func IsAccountLocked(errno uint16) bool { return errno == errLockedMySQL || errno == errLockedMariaDB }

@@ -2,18 +2,18 @@ package flavor
 
 import "strings"
 
-// Failure is what kind of trouble a replication thread is in.
+// Failure classifies the error of a replication thread.
 type Failure uint8
 
-// The kinds of trouble.
+// Classes of replication errors.
 const (
 	NoFailure   Failure = iota
-	Refused             // nobody listens at the source's address: its host answered so
-	Unreachable         // the source does not answer, or the connection broke
-	Denied              // the source lives and does not let the replica in
+	Refused             // the source's host refused the connection
+	Unreachable         // the source does not respond, or the connection broke
+	Denied              // the source is up but rejects the replica's login
 	Purged              // the source no longer has the transactions that the replica needs
-	Diverged            // the replica has transactions that the source lacks, or rows that contradict it
-	Passing             // a lock, a deadlock, a full group of workers, semi-sync that changed at the wrong moment: trying again helps
+	Diverged            // the replica has errant transactions or conflicting rows
+	Transient           // retryable: lock timeout, deadlock, busy workers, semi-sync toggled while connecting
 	OtherFailure
 	failureCount
 )
@@ -22,7 +22,7 @@ var failureNames = [failureCount]string{
 	"none", "refused", "unreachable", "denied", "purged", "diverged", "passing", "other",
 }
 
-// String is the kind in one word.
+// String returns the name of the class.
 func (f Failure) String() string {
 	if f < failureCount {
 		return failureNames[f]
@@ -30,18 +30,18 @@ func (f Failure) String() string {
 	return "other"
 }
 
-// saysRefused looks in the text of error 2003 for Linux' ECONNREFUSED, in the forms of both families.
-func saysRefused(text string) bool {
+// isConnectionRefused reports whether the text of error 2003 contains Linux's ECONNREFUSED, in MySQL or MariaDB format.
+func isConnectionRefused(text string) bool {
 	return strings.Contains(text, "(111)") || strings.Contains(text, "(111 ")
 }
 
-// ReceiverFailure reads Last_IO_Errno and Last_IO_Error.
+// ReceiverFailure classifies Last_IO_Errno and Last_IO_Error.
 func ReceiverFailure(errno uint32, text string) Failure {
 	switch errno {
 	case 0:
 		return NoFailure
 	case 2003, 2002, 2005, 2006, 2013, 1159, 1160, 1161:
-		if errno == 2003 && saysRefused(text) {
+		if errno == 2003 && isConnectionRefused(text) {
 			return Refused
 		}
 		return Unreachable
@@ -56,30 +56,28 @@ func ReceiverFailure(errno uint32, text string) Failure {
 			return Purged
 		}
 	case 1593, 13117:
-		// A receiver that semi-sync ends: with its replica's side turned off while it connects, it waits for a mark in each event and
-		// has not asked for one. Nothing starts it again by itself.
+		// If replica-side semi-sync is disabled while the receiver connects, the receiver expects a semi-sync header that it did not request, and stops. The server does not restart it.
 		if strings.Contains(text, "Failed to run '") {
-			return Passing
+			return Transient
 		}
 	}
 	return OtherFailure
 }
 
-// outOfOrder is the error of a MariaDB applier on a transaction whose number another one has already.
-const outOfOrder = 1950
+// errGTIDOutOfOrder is MariaDB's applier error for a GTID whose sequence number is already in use.
+const errGTIDOutOfOrder = 1950
 
-// SkipsOnRestart says of an applier's error that the applier must not be started again. MariaDB's workers may have carried out transactions
-// after the one that it could not log (seen once in 89 times): it would go on behind them, without the one and without a word.
-func SkipsOnRestart(errno uint32) bool { return errno == outOfOrder }
+// SkipsOnRestart reports whether restarting the applier after this error could skip a transaction, so that it must stay stopped. MariaDB's parallel workers may already have applied transactions after the failed one (observed in 1 of 89 runs). The applier would silently resume after them.
+func SkipsOnRestart(errno uint32) bool { return errno == errGTIDOutOfOrder }
 
-// ApplierFailure reads Last_SQL_Errno and Last_SQL_Error.
+// ApplierFailure classifies Last_SQL_Errno.
 func ApplierFailure(errno uint32) Failure {
 	switch errno {
 	case 0:
 		return NoFailure
 	case 1205, 1213, 1412, 3058, 1158, 1159:
-		return Passing
-	case 1032, 1062, outOfOrder, 1397, 1837:
+		return Transient
+	case 1032, 1062, errGTIDOutOfOrder, 1397, 1837:
 		return Diverged
 	}
 	return OtherFailure

@@ -6,7 +6,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// The texts are in the form in which servers of both families write them.
+// The messages are in the formats that MySQL and MariaDB use.
 func TestReceiverFailure(t *testing.T) {
 	tests := []struct {
 		errno uint32
@@ -26,8 +26,8 @@ func TestReceiverFailure(t *testing.T) {
 		{1236, "Got fatal error 1236 from source when reading data from binary log: 'Cannot replicate because the source purged required binary logs.'", flavor.Purged},
 		{1236, "Could not find GTID state requested by slave in any binlog files.", flavor.Purged},
 		{1236, "something else", flavor.OtherFailure},
-		{13117, "Fatal error: Failed to run 'after_read_event' hook", flavor.Passing},
-		{1593, "Fatal error: Failed to run 'after_read_event' hook", flavor.Passing},
+		{13117, "Fatal error: Failed to run 'after_read_event' hook", flavor.Transient},
+		{1593, "Fatal error: Failed to run 'after_read_event' hook", flavor.Transient},
 		{13117, "Fatal error: The replica I/O thread stops because source and replica have equal MySQL server UUIDs", flavor.OtherFailure},
 		{4711, "", flavor.OtherFailure},
 	}
@@ -40,13 +40,13 @@ func TestReceiverFailure(t *testing.T) {
 
 func TestApplierFailure(t *testing.T) {
 	for errno, want := range map[uint32]flavor.Failure{
-		0: flavor.NoFailure, 1205: flavor.Passing, 1213: flavor.Passing, 1950: flavor.Diverged, 1062: flavor.Diverged, 1064: flavor.OtherFailure,
+		0: flavor.NoFailure, 1205: flavor.Transient, 1213: flavor.Transient, 1950: flavor.Diverged, 1062: flavor.Diverged, 1064: flavor.OtherFailure,
 	} {
 		if got := flavor.ApplierFailure(errno); got != want {
 			t.Errorf("%d: got %v, want %v", errno, got, want)
 		}
 		if skips := flavor.SkipsOnRestart(errno); skips != (errno == 1950) {
-			t.Errorf("%d: started again it leaves something out: %v", errno, skips)
+			t.Errorf("SkipsOnRestart(%d) = %v", errno, skips)
 		}
 	}
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write testdata/*.golden anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate testdata/*.golden")
 
-// versions are the servers that have a golden file, by the text with which they greet.
+// versions lists the greeting versions of the servers that have a golden file.
 var versions = []string{
 	"5.7.44", "8.0.20", "8.0.22", "8.0.26", "8.0.40", "8.4.3", "9.7.4",
 	"5.5.5-10.4.34-MariaDB", "5.5.5-10.6.18-MariaDB", "5.5.5-10.11.19-MariaDB-0+deb12u1-log", "11.4.4-MariaDB-ubu2404", "11.8.2-MariaDB",
 }
 
-func must(t testing.TB, text string) *Flavor {
+func mustDetect(t testing.TB, text string) *Flavor {
 	t.Helper()
 	f, _, err := Detect(text)
 	if err != nil {
@@ -56,10 +56,10 @@ func TestDetect(t *testing.T) {
 	}
 }
 
-// TestGolden shows every text of each version, so that a change is reviewed as a difference.
+// TestGolden records every statement for each version, so that changes can be reviewed as a diff.
 func TestGolden(t *testing.T) {
 	for _, text := range versions {
-		f := must(t, text)
+		f := mustDetect(t, text)
 		path := filepath.Join("testdata", strings.ReplaceAll(f.String(), " ", "-")+".golden")
 		got := describe(f)
 		if *rewrite {
@@ -84,27 +84,27 @@ func semiSync(f *Flavor) *SemiSync {
 
 func describe(f *Flavor) string {
 	var b strings.Builder
-	say := func(what string, texts ...string) {
+	section := func(what string, texts ...string) {
 		fmt.Fprintf(&b, "%s:\n", what)
 		for _, s := range texts {
 			fmt.Fprintf(&b, "  %s\n", s)
 		}
 	}
-	say("name", f.String(), "announce "+f.Announce("0.1.0", true), "version() "+f.Announce("0.1.0", false), "auth "+f.AuthPlugin())
+	section("name", f.String(), "announce "+f.AdvertisedVersion("0.1.0", true), "version() "+f.AdvertisedVersion("0.1.0", false), "auth "+f.AuthPlugin())
 	caps := ""
 	for _, c := range f.Capabilities() {
 		caps += " " + c.String()
 	}
-	say("capabilities", strings.TrimSpace(caps))
-	say("change source", f.ChangeSource(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))
-	if f.Has(KeepsReceived) {
-		say("turn receiver", f.TurnReceiver(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))
+	section("capabilities", strings.TrimSpace(caps))
+	section("change source", f.ChangeSource(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))
+	if f.Has(KeepsRelayLog) {
+		section("turn receiver", f.RepointReceiver(Source{Host: "10.0.0.1", Port: 3306, User: "pelorus_repl", Password: "it's"}))
 	}
-	say("threads", f.StartReplication(), f.StopReplication(), f.StartReceiver(), f.StopReceiver(), f.StartApplier(), f.ForgetSource())
-	say("positions", append([]string{f.ResetPositions()}, f.StartFrom("POSITION")...)...)
-	say("promote", f.StopReplication(), f.ForgetSource())
-	say("become replica", f.BecomeReplica()...)
-	say("queries", f.ReplicaStatusQuery(), f.ReplicasQuery(), f.BinlogStatusQuery(), f.StateQuery(), f.PreparedXAQuery(),
+	section("threads", f.StartReplication(), f.StopReplication(), f.StartReceiver(), f.StopReceiver(), f.StartApplier(), f.ResetReplica())
+	section("positions", append([]string{f.ResetPositions()}, f.StartFrom("POSITION")...)...)
+	section("promote", f.StopReplication(), f.ResetReplica())
+	section("become replica", f.BecomeReplica()...)
+	section("queries", f.ReplicaStatusQuery(), f.ReplicasQuery(), f.BinlogStatusQuery(), f.StateQuery(), f.PreparedXAQuery(),
 		f.WaitPosition("POSITION", 1500*time.Millisecond), f.SessionsQuery([]string{"pelorus_app", "o'brien"}), f.SessionCommandsQuery([]string{"pelorus_app"}))
 	s := semiSync(f)
 	for _, release := range []bool{false, true} {
@@ -112,35 +112,35 @@ func describe(f *Flavor) string {
 		for _, st := range f.Fence([]string{"pelorus_app"}, s, release) {
 			steps = append(steps, fmt.Sprintf("connection %d: %s (may block: %v)", st.Conn, st.SQL, st.MayBlock))
 		}
-		say(fmt.Sprintf("fence, release %v", release), steps...)
+		section(fmt.Sprintf("fence, release %v", release), steps...)
 	}
-	say("read-only", f.ReadOnly()...)
-	say("open", f.Open()...)
-	say("admit clients", f.AdmitClients()...)
-	say("fenced start", f.FencedStart(false)...)
-	say("fenced start as replica", f.FencedStart(true)...)
+	section("read-only", f.ReadOnly()...)
+	section("open", f.Unfence()...)
+	section("admit clients", f.AdmitClients()...)
+	section("fenced start", f.FencedStart(false)...)
+	section("fenced start as replica", f.FencedStart(true)...)
 	var install []string
 	for _, st := range f.InstallSemiSync(nil) {
 		install = append(install, fmt.Sprintf("%s (done: %d)", st.SQL, st.DoneErrno))
 	}
-	say("semi-sync install", install...)
-	say("semi-sync source", append(s.EnableSource(2), s.DisableSource()...)...)
-	say("semi-sync replica", append(s.SetReplica(true), s.SetReplica(false)...)...)
-	say("semi-sync queries", f.SemiSyncVariablesQuery(), s.VariablesQuery(), f.SemiSyncStatusQuery())
+	section("semi-sync install", install...)
+	section("semi-sync source", append(s.EnableSource(2), s.DisableSource()...)...)
+	section("semi-sync replica", append(s.SetReplica(true), s.SetReplica(false)...)...)
+	section("semi-sync queries", f.SemiSyncVariablesQuery(), s.VariablesQuery(), f.SemiSyncStatusQuery())
 	for role, user := range []string{"pelorus_app", "pelorus_dba", "pelorus_repl", "pelorus_stream"} {
 		a := Account{User: user, Password: "it's", Role: Role(role)}
-		say("account "+user, append(append(f.CreateAccount(a), f.Grants(a, "my_shop")...), f.DropAccount(a))...)
+		section("account "+user, append(append(f.CreateAccount(a), f.Grants(a, "my_shop")...), f.DropAccount(a))...)
 	}
-	say("replication options", f.ReplicationOptions(4)...)
-	say("other options", "admin_port: "+f.Option("admin_port"), "innodb_redo_log_capacity: "+f.Option("innodb_redo_log_capacity"),
+	section("replication options", f.ReplicationOptions(4)...)
+	section("other options", "admin_port: "+f.Option("admin_port"), "innodb_redo_log_capacity: "+f.Option("innodb_redo_log_capacity"),
 		"replica_net_timeout: "+f.Option("replica_net_timeout"), "max_connections: "+f.Option("max_connections"),
 		"binlog_transaction_compression: "+f.Option("binlog_transaction_compression"))
-	say("session", f.NoBinlog(), f.TrackGTID(""), f.TrackGTID("sql_mode,time_zone"), f.StatementTimeout(2500*time.Millisecond),
+	section("session", f.NoBinlog(), f.TrackGTID(""), f.TrackGTID("sql_mode,time_zone"), f.StatementTimeout(2500*time.Millisecond),
 		f.StatementTimeout(0))
 	return b.String()
 }
 
-func TestCanFollow(t *testing.T) {
+func TestCanReplicateFrom(t *testing.T) {
 	for _, c := range []struct {
 		replica, source string
 		want            bool
@@ -148,82 +148,82 @@ func TestCanFollow(t *testing.T) {
 		{"8.4.3", "8.0.40", true}, {"8.0.40", "8.4.3", false}, {"8.0.36", "8.0.40", true}, {"9.7.4", "9.7.4", true},
 		{"10.11.19-MariaDB", "10.6.18-MariaDB", true}, {"10.6.18-MariaDB", "11.4.4-MariaDB", false}, {"10.11.19-MariaDB", "8.0.40", false},
 	} {
-		if got := must(t, c.replica).CanFollow(must(t, c.source)); got != c.want {
-			t.Errorf("%s follows %s: %v", c.replica, c.source, got)
+		if got := mustDetect(t, c.replica).CanReplicateFrom(mustDetect(t, c.source)); got != c.want {
+			t.Errorf("%s can replicate from %s: %v", c.replica, c.source, got)
 		}
 	}
 }
 
 func TestParseReplicaStatus(t *testing.T) {
-	my := must(t, "9.7.4").ParseReplicaStatus(map[string]string{
+	mysql := mustDetect(t, "9.7.4").ParseReplicaStatus(map[string]string{
 		"Source_Host": "10.0.0.1", "Source_Port": "3306", "Source_UUID": "u", "Source_Server_Id": "7", "Replica_IO_Running": "Connecting",
 		"Replica_SQL_Running": "Yes", "Last_IO_Errno": "2003", "Last_IO_Error": "e", "Last_SQL_Errno": "0", "Last_SQL_Error": "",
 		"Retrieved_Gtid_Set": "", "Executed_Gtid_Set": "u:1", "Auto_Position": "1", "SQL_Delay": "3600",
 	})
-	if *my.SourceHost != "10.0.0.1" || *my.SourcePort != 3306 || *my.Receiver != "Connecting" || *my.LastIOErrno != 2003 || !*my.AutoPosition {
-		t.Errorf("%+v", my)
+	if *mysql.SourceHost != "10.0.0.1" || *mysql.SourcePort != 3306 || *mysql.Receiver != "Connecting" || *mysql.LastIOErrno != 2003 || !*mysql.AutoPosition {
+		t.Errorf("%+v", mysql)
 	}
-	if my.Delay == nil || *my.Delay != 3600 {
-		t.Errorf("a delay of an hour is %v", my.Delay)
+	if mysql.Delay == nil || *mysql.Delay != 3600 {
+		t.Errorf("a delay of an hour is %v", mysql.Delay)
 	}
-	if my.SecondsBehind != nil || my.Heartbeats != nil {
-		t.Error("what the server did not say is known")
+	if mysql.SecondsBehind != nil || mysql.Heartbeats != nil {
+		t.Error("unreported fields are not nil")
 	}
-	if my.Received == nil || *my.Received != "" {
+	if mysql.Received == nil || *mysql.Received != "" {
 		t.Error("MySQL's empty Retrieved_Gtid_Set means nothing was received")
 	}
-	old := must(t, "8.0.20").ParseReplicaStatus(map[string]string{"Master_Host": "h", "Slave_IO_Running": "Yes", "Seconds_Behind_Master": "3"})
+	old := mustDetect(t, "8.0.20").ParseReplicaStatus(map[string]string{"Master_Host": "h", "Slave_IO_Running": "Yes", "Seconds_Behind_Master": "3"})
 	if *old.SourceHost != "h" || *old.Receiver != "Yes" || *old.SecondsBehind != 3 {
 		t.Errorf("%+v", old)
 	}
-	ma := must(t, "10.11.19-MariaDB").ParseReplicaStatus(map[string]string{
+	mariadb := mustDetect(t, "10.11.19-MariaDB").ParseReplicaStatus(map[string]string{
 		"Master_Host": "h", "Master_Port": "99999999999", "Slave_IO_Running": "Yes", "Slave_SQL_Running": "No", "Gtid_IO_Pos": "", "Gtid_Slave_Pos": "0-1-5",
 		"Using_Gtid": "Slave_Pos", "Slave_received_heartbeats": "12", "Slave_heartbeat_period": "0.500",
 	})
-	if ma.Received != nil {
+	if mariadb.Received != nil {
 		t.Error("MariaDB's empty Gtid_IO_Pos is unknown, not empty")
 	}
 	for id, known := range map[string]bool{"0": false, "101": true} {
 		row := map[string]string{"Master_Host": "h", "Master_Server_Id": id, "Gtid_IO_Pos": "0-1-4", "Gtid_Slave_Pos": "0-1-4"}
-		if got := must(t, "10.11.19-MariaDB").ParseReplicaStatus(row); (got.Received != nil) != known {
+		if got := mustDetect(t, "10.11.19-MariaDB").ParseReplicaStatus(row); (got.Received != nil) != known {
 			t.Errorf("with source %s it has received %v", id, got.Received)
 		}
 	}
-	if ma.SourcePort != nil {
-		t.Error("a number out of range is known")
+	if mariadb.SourcePort != nil {
+		t.Error("an out-of-range port is not nil")
 	}
-	if *ma.Applied != "0-1-5" || !*ma.AutoPosition || *ma.Heartbeats != 12 || *ma.HeartbeatMS != 500 || ma.SourceUUID != nil {
-		t.Errorf("%+v", ma)
+	if *mariadb.Applied != "0-1-5" || !*mariadb.AutoPosition || *mariadb.Heartbeats != 12 || *mariadb.HeartbeatMS != 500 || mariadb.SourceUUID != nil {
+		t.Errorf("%+v", mariadb)
 	}
-	if empty := must(t, "8.4.3").ParseReplicaStatus(nil); empty != (ReplicaStatus{}) {
+	if empty := mustDetect(t, "8.4.3").ParseReplicaStatus(nil); empty != (ReplicaStatus{}) {
 		t.Errorf("an empty row gives %+v", empty)
 	}
 }
 
 func TestParseState(t *testing.T) {
-	s := must(t, "9.7.4").ParseState(map[string]string{"server_id": "7", "read_only": "1", "super_read_only": "0", "executed": "a:1,\nb:2"})
+	s := mustDetect(t, "9.7.4").ParseState(map[string]string{"server_id": "7", "read_only": "1", "super_read_only": "0", "executed": "a:1,\nb:2"})
 	if *s.ServerID != 7 || !*s.ReadOnly || *s.SuperReadOnly || *s.Executed != "a:1,b:2" || s.OfflineMode != nil || s.Purged != nil {
 		t.Errorf("%+v", s)
 	}
 	for text, want := range map[string]bool{"ON": true, "OFF": false, "0": false, "NO_LOCK": true, "NO_LOCK_NO_ADMIN": true} {
-		if s := must(t, "11.8.2-MariaDB").ParseState(map[string]string{"read_only": text}); s.ReadOnly == nil || *s.ReadOnly != want {
+		if s := mustDetect(t, "11.8.2-MariaDB").ParseState(map[string]string{"read_only": text}); s.ReadOnly == nil || *s.ReadOnly != want {
 			t.Errorf("read_only %q: %v", text, s.ReadOnly)
 		}
 	}
-	if s := must(t, "11.8.2-MariaDB").ParseState(map[string]string{"read_only": "?"}); s.ReadOnly != nil {
-		t.Error("an odd value is known")
+	if s := mustDetect(t, "11.8.2-MariaDB").ParseState(map[string]string{"read_only": "?"}); s.ReadOnly != nil {
+		t.Error("an invalid read_only value is not nil")
 	}
 }
 
-func TestWaited(t *testing.T) {
-	my, ma := must(t, "9.7.4"), must(t, "10.11.19-MariaDB")
+func TestParseWaitResult(t *testing.T) {
+	mysql, mariadb := mustDetect(t, "9.7.4"), mustDetect(t, "10.11.19-MariaDB")
 	for _, c := range []struct {
 		f       *Flavor
 		answer  string
 		reached bool
 		bad     bool
-	}{{my, "0", true, false}, {my, "1", false, false}, {my, "-1", false, true}, {my, "", false, true}, {ma, "0", true, false}, {ma, "-1", false, false}, {ma, "1", false, true}} {
-		reached, err := c.f.Waited(c.answer)
+	}{{mysql, "0", true, false}, {mysql, "1", false, false}, {mysql, "-1", false, true}, {mysql, "", false, true}, {mariadb, "0", true, false}, {mariadb, "-1", false, false}, {mariadb, "1", false, true}} {
+		reached, err := c.f.ParseWaitResult(c.answer)
 		if reached != c.reached || (err != nil) != c.bad {
 			t.Errorf("%v answered %q: %v, %v", c.f, c.answer, reached, err)
 		}
@@ -231,9 +231,9 @@ func TestWaited(t *testing.T) {
 }
 
 func TestSemiSync(t *testing.T) {
-	f := must(t, "8.0.40")
+	f := mustDetect(t, "8.0.40")
 	if f.DetectSemiSync(map[string]string{"rpl_semi_sync_source_enabled": "ON"}) != nil {
-		t.Error("one side alone was taken for both")
+		t.Error("semi-sync was detected with only the source plugin")
 	}
 	old := f.DetectSemiSync(map[string]string{"rpl_semi_sync_master_enabled": "ON", "rpl_semi_sync_slave_enabled": "OFF"})
 	if old == nil || old.DisableSource()[0] != "SET GLOBAL rpl_semi_sync_master_enabled=OFF" {
@@ -255,7 +255,7 @@ func TestSemiSync(t *testing.T) {
 		}
 		delete(vars, "rpl_semi_sync_master_"+name)
 		if got := old.ParseSemiSync(vars, nil).Lossless(); got != fact.Unknown {
-			t.Errorf("%s not told: lossless %v", name, got)
+			t.Errorf("%s not reported: lossless %v", name, got)
 		}
 	}
 	st := old.ParseSemiSync(good, map[string]string{"Rpl_semi_sync_master_clients": "1", "Rpl_semi_sync_slave_status": "OFF", "Rpl_semi_sync_master_no_tx": "4"})
@@ -265,9 +265,9 @@ func TestSemiSync(t *testing.T) {
 }
 
 func TestStuckCommit(t *testing.T) {
-	my, ma := must(t, "9.7.4"), must(t, "10.11.19-MariaDB")
-	if !my.IsStuckCommit("waiting for handler commit") || my.IsStuckCommit("Commit") || !ma.IsStuckCommit("Commit") || ma.IsStuckCommit("") {
-		t.Error("states of stuck commits")
+	mysql, mariadb := mustDetect(t, "9.7.4"), mustDetect(t, "10.11.19-MariaDB")
+	if !mysql.IsStuckCommit("waiting for handler commit") || mysql.IsStuckCommit("Commit") || !mariadb.IsStuckCommit("Commit") || mariadb.IsStuckCommit("") {
+		t.Error("IsStuckCommit misclassified a state")
 	}
 }
 

@@ -2,16 +2,16 @@ package flavor
 
 import "strconv"
 
-// option is how one server option is called over the versions; "" where a family does not have it.
+// option holds the names of a server option across flavors and versions. An empty name means that the option does not exist.
 type option struct {
-	modern  string // MySQL's name today
-	old     string // MySQL's name before the version since
+	modern  string // current MySQL name
+	old     string // MySQL name in versions older than since
 	since   Version
 	mariadb string
 }
 
-// optionRow finds an option. Options that are called the same everywhere have no row.
-func optionRow(modern string) (option, bool) {
+// lookupOption finds an option by its current MySQL name. Options with the same name everywhere are not listed.
+func lookupOption(modern string) (option, bool) {
 	renamed := Version{8, 0, 26}
 	for _, o := range []option{
 		{"replica_parallel_workers", "slave_parallel_workers", renamed, "slave_parallel_threads"},
@@ -45,10 +45,9 @@ func optionRow(modern string) (option, bool) {
 	return option{}, false
 }
 
-// Option is the name that the server has for an option or variable that today's MySQL calls modern; "" if the server has
-// nothing of the kind. Names that are the same everywhere are returned as they are.
+// Option translates the current MySQL name of an option or variable to this server's name for it. It returns "" if the server has no equivalent. Names that never differ are returned unchanged.
 func (f *Flavor) Option(modern string) string {
-	o, ok := optionRow(modern)
+	o, ok := lookupOption(modern)
 	switch {
 	case !ok:
 		return modern
@@ -56,7 +55,7 @@ func (f *Flavor) Option(modern string) string {
 		return o.mariadb
 	case modern == "binlog_transaction_dependency_tracking":
 		// Deprecated since writesets became the default, and removed in 9.0.
-		if f.my(9, 0, 0) {
+		if f.mysqlAtLeast(9, 0, 0) {
 			return ""
 		}
 		return modern
@@ -66,8 +65,7 @@ func (f *Flavor) Option(modern string) string {
 	return o.modern
 }
 
-// ReplicationOptions are the lines of the options file, name=value, that replication by GTID in row format needs on a
-// server whose replica applies with so many threads.
+// ReplicationOptions returns the name=value lines of the option file for row-based GTID replication with the given number of applier threads.
 func (f *Flavor) ReplicationOptions(applierThreads int) []string {
 	n := strconv.Itoa(applierThreads)
 	out := []string{
@@ -80,10 +78,10 @@ func (f *Flavor) ReplicationOptions(applierThreads int) []string {
 			"rpl_semi_sync_master_wait_point=AFTER_SYNC")
 	}
 	out = append(out, "gtid_mode=ON", "enforce_gtid_consistency=ON", f.Option("replica_preserve_commit_order")+"=ON", "relay_log_recovery=OFF")
-	if !f.my(8, 0, 27) {
+	if !f.mysqlAtLeast(8, 0, 27) {
 		out = append(out, f.Option("replica_parallel_type")+"=LOGICAL_CLOCK")
 	}
-	if !f.my(8, 4, 0) {
+	if !f.mysqlAtLeast(8, 4, 0) {
 		out = append(out, "master_info_repository=TABLE", "relay_log_info_repository=TABLE", "binlog_transaction_dependency_tracking=WRITESET")
 	}
 	return out

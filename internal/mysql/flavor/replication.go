@@ -9,51 +9,49 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Source is where a replica replicates from.
+// Source holds the connection settings of a replication source.
 type Source struct {
 	Host     string
 	Port     int
 	User     string
 	Password string
-	// Heartbeat is how often an idle source says that it lives, ConnectRetry how long a receiver waits before it tries
-	// again; zero is 500 ms and 1 s. The servers count retries in whole seconds.
+	// Heartbeat is the heartbeat period of an idle source (default 500ms). ConnectRetry is the receiver's delay between connection attempts (default 1s), rounded to whole seconds.
 	Heartbeat    time.Duration
 	ConnectRetry time.Duration
 }
 
-// replicaSQL says whether START REPLICA and the like exist.
-func (f *Flavor) replicaSQL() bool { return f.my(8, 0, 22) }
+// hasReplicaSyntax reports whether the server supports START REPLICA and related statements.
+func (f *Flavor) hasReplicaSyntax() bool { return f.mysqlAtLeast(8, 0, 22) }
 
-// replica is the word REPLICA or SLAVE.
-func (f *Flavor) replica() string {
-	if f.replicaSQL() {
+// replicaKeyword returns REPLICA or SLAVE.
+func (f *Flavor) replicaKeyword() string {
+	if f.hasReplicaSyntax() {
 		return "REPLICA"
 	}
 	return "SLAVE"
 }
 
-// ChangeSource points a replica, whose threads are stopped, to a source: by GTID, retrying for ever.
+// ChangeSource returns the statement that points a stopped replica at a source, with GTID auto-positioning and unlimited retries.
 func (f *Flavor) ChangeSource(s Source) string {
 	auto := "MASTER_USE_GTID=slave_pos"
 	if !f.IsMariaDB() {
-		auto = f.sourceWord() + "_AUTO_POSITION=1"
+		auto = f.sourceKeyword() + "_AUTO_POSITION=1"
 	}
 	return f.changeReceiver(s) + ", " + auto
 }
 
-// TurnReceiver points a replica that goes by GTID already to another source, with KeepsReceived: its receiver is stopped, its
-// applier runs on, and what it has received stays. That takes a tenth of the time of a ChangeSource with its stop and start.
-func (f *Flavor) TurnReceiver(s Source) string { return f.changeReceiver(s) }
+// RepointReceiver returns the statement that points a replica at a new source while its applier keeps running and its relay log is preserved. It requires KeepsRelayLog, auto-positioning and a stopped receiver. This is about ten times faster than stopping and restarting replication for ChangeSource.
+func (f *Flavor) RepointReceiver(s Source) string { return f.changeReceiver(s) }
 
-// sourceWord is the word SOURCE or MASTER.
-func (f *Flavor) sourceWord() string {
-	if f.my(8, 0, 23) {
+// sourceKeyword returns SOURCE or MASTER.
+func (f *Flavor) sourceKeyword() string {
+	if f.mysqlAtLeast(8, 0, 23) {
 		return "SOURCE"
 	}
 	return "MASTER"
 }
 
-// changeReceiver changes all that the receiver alone goes by.
+// changeReceiver returns a CHANGE REPLICATION SOURCE statement that sets only receiver options.
 func (f *Flavor) changeReceiver(s Source) string {
 	if s.Heartbeat == 0 {
 		s.Heartbeat = 500 * time.Millisecond
@@ -61,60 +59,58 @@ func (f *Flavor) changeReceiver(s Source) string {
 	if s.ConnectRetry == 0 {
 		s.ConnectRetry = time.Second
 	}
-	word := f.sourceWord()
+	keyword := f.sourceKeyword()
 	var b strings.Builder
-	if word == "SOURCE" {
+	if keyword == "SOURCE" {
 		b.WriteString("CHANGE REPLICATION SOURCE TO ")
 	} else {
 		b.WriteString("CHANGE MASTER TO ")
 	}
-	fmt.Fprintf(&b, "%[1]s_HOST=%[2]s, %[1]s_PORT=%[3]d, %[1]s_USER=%[4]s, %[1]s_PASSWORD=%[5]s", word,
+	fmt.Fprintf(&b, "%[1]s_HOST=%[2]s, %[1]s_PORT=%[3]d, %[1]s_USER=%[4]s, %[1]s_PASSWORD=%[5]s", keyword,
 		value.String(s.Host), s.Port, value.String(s.User), value.String(s.Password))
-	if f.my(8, 0, 4) {
-		fmt.Fprintf(&b, ", GET_%s_PUBLIC_KEY=1", word)
+	if f.mysqlAtLeast(8, 0, 4) {
+		fmt.Fprintf(&b, ", GET_%s_PUBLIC_KEY=1", keyword)
 	}
 	if !f.IsMariaDB() {
-		fmt.Fprintf(&b, ", %s_RETRY_COUNT=0", word)
+		fmt.Fprintf(&b, ", %s_RETRY_COUNT=0", keyword)
 	}
 	retry := max(1, int(s.ConnectRetry.Round(time.Second)/time.Second))
-	fmt.Fprintf(&b, ", %[1]s_HEARTBEAT_PERIOD=%[2]s, %[1]s_CONNECT_RETRY=%[3]d", word, seconds(s.Heartbeat), retry)
+	fmt.Fprintf(&b, ", %[1]s_HEARTBEAT_PERIOD=%[2]s, %[1]s_CONNECT_RETRY=%[3]d", keyword, seconds(s.Heartbeat), retry)
 	return b.String()
 }
 
-// seconds is a duration in seconds with up to three decimals.
+// seconds formats d in seconds with up to three decimals.
 func seconds(d time.Duration) string {
 	return strconv.FormatFloat(d.Round(time.Millisecond).Seconds(), 'f', -1, 64)
 }
 
-// StartReplication starts receiver and applier.
-func (f *Flavor) StartReplication() string { return "START " + f.replica() }
+// StartReplication returns the statement that starts the receiver and the applier.
+func (f *Flavor) StartReplication() string { return "START " + f.replicaKeyword() }
 
-// StopReplication stops receiver and applier. It waits for a row lock that the applier waits for, and on MariaDB
-// (without KeepsReceived) it throws away what has been received and not applied: only for an applier that is idle.
-func (f *Flavor) StopReplication() string { return "STOP " + f.replica() }
+// StopReplication returns the statement that stops the receiver and the applier. Use it only when the applier is idle. It blocks while the applier waits for a row lock, and on MariaDB (no KeepsRelayLog) it discards unapplied relay log transactions.
+func (f *Flavor) StopReplication() string { return "STOP " + f.replicaKeyword() }
 
-// StartReceiver starts the receiver only.
-func (f *Flavor) StartReceiver() string { return "START " + f.replica() + " IO_THREAD" }
+// StartReceiver returns the statement that starts only the receiver.
+func (f *Flavor) StartReceiver() string { return "START " + f.replicaKeyword() + " IO_THREAD" }
 
-// StopReceiver stops the receiver only; it takes milliseconds and loses nothing.
-func (f *Flavor) StopReceiver() string { return "STOP " + f.replica() + " IO_THREAD" }
+// StopReceiver returns the statement that stops only the receiver. It takes milliseconds and preserves the relay log.
+func (f *Flavor) StopReceiver() string { return "STOP " + f.replicaKeyword() + " IO_THREAD" }
 
-// StartApplier starts the applier only.
-func (f *Flavor) StartApplier() string { return "START " + f.replica() + " SQL_THREAD" }
+// StartApplier returns the statement that starts only the applier.
+func (f *Flavor) StartApplier() string { return "START " + f.replicaKeyword() + " SQL_THREAD" }
 
-// ForgetSource makes a server, whose replication is stopped, forget its source.
-func (f *Flavor) ForgetSource() string { return "RESET " + f.replica() + " ALL" }
+// ResetReplica returns the statement that removes the source configuration of a stopped replica.
+func (f *Flavor) ResetReplica() string { return "RESET " + f.replicaKeyword() + " ALL" }
 
-// ResetPositions deletes all binary logs and the server's whole position. It destroys history.
+// ResetPositions returns the statement that irreversibly deletes all binlogs and the server's GTID state.
 func (f *Flavor) ResetPositions() string {
-	if f.my(8, 2, 0) {
+	if f.mysqlAtLeast(8, 2, 0) {
 		return "RESET BINARY LOGS AND GTIDS"
 	}
 	return "RESET MASTER"
 }
 
-// StartFrom are the statements by which a server with stopped replication takes a position as its own, as after a
-// restore; MySQL needs ResetPositions before.
+// StartFrom returns the statements that set the GTID position of a stopped replica, for example after a restore. On MySQL, run ResetPositions first.
 func (f *Flavor) StartFrom(position string) []string {
 	if f.IsMariaDB() {
 		return []string{"SET GLOBAL gtid_slave_pos=" + value.String(position)}
@@ -122,41 +118,37 @@ func (f *Flavor) StartFrom(position string) []string {
 	return []string{"SET GLOBAL gtid_purged=" + value.String(position)}
 }
 
-// AdoptCopy are the statements by which a server that was started on a copy of another's data, with stopped replication, forgets the
-// other's source, and takes the position of the copy as its own, with the last transaction that each server has begun in the history
-// before it. MySQL's is part of the data.
-func (f *Flavor) AdoptCopy(position, state string) []string {
+// InitFromClone returns the statements that initialize a server started on cloned data. Replication must be stopped. They remove the donor's source configuration and, on MariaDB, set the clone's GTID position and binlog state. On MySQL the position is part of the cloned data.
+func (f *Flavor) InitFromClone(position, state string) []string {
 	if !f.IsMariaDB() {
-		return []string{f.ForgetSource()}
+		return []string{f.ResetReplica()}
 	}
-	// The state of the binary log names what its replicas may have although it is in no log here.
-	return append([]string{f.ForgetSource(), f.ResetPositions(), "SET GLOBAL gtid_binlog_state=" + value.String(state)}, f.StartFrom(position)...)
+	// The binlog state lists GTIDs that replicas may have even though no local binlog contains them.
+	return append([]string{f.ResetReplica(), f.ResetPositions(), "SET GLOBAL gtid_binlog_state=" + value.String(state)}, f.StartFrom(position)...)
 }
 
-// AppliedQuery asks MariaDB what it has applied of others' transactions, which it keeps in a table beside the data.
+// AppliedQuery returns the MariaDB query for the applied replication position, which is stored in a table alongside the data.
 func (f *Flavor) AppliedQuery() string { return "SELECT @@GLOBAL.gtid_slave_pos" }
 
-// TablespacesQuery asks how many bytes the server's tables take.
+// TablespacesQuery returns a query for the total size of the InnoDB tablespaces in bytes.
 func (f *Flavor) TablespacesQuery() string {
 	return "SELECT COALESCE(SUM(FILE_SIZE), 0) FROM information_schema." + f.pick("INNODB_TABLESPACES", "INNODB_SYS_TABLESPACES")
 }
 
-// ClonePlugin is the statement that lets a MySQL server copy others and be copied; already done is the error that says that it can.
+// ClonePlugin returns the statement that installs MySQL's clone plugin, and the error code that means it is already installed.
 func (f *Flavor) ClonePlugin() (sql string, done uint16) {
 	return "INSTALL PLUGIN clone SONAME 'mysql_clone.so'", 1125
 }
 
-// StartQuery asks MariaDB when the server was started: in seconds of its own clock, and the same each time even if that was set since.
-func (f *Flavor) StartQuery() string {
+// StartTimeQuery returns the MariaDB query for the server's start time in Unix seconds. The result is stable even if the clock is adjusted later.
+func (f *Flavor) StartTimeQuery() string {
 	return "SELECT CAST(UNIX_TIMESTAMP() - VARIABLE_VALUE AS INT) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'UPTIME'"
 }
 
-// BinlogStateQuery asks MariaDB for the last transaction that each server has begun in its history.
+// BinlogStateQuery returns the MariaDB query for the last GTID of each originating server in the binlog history.
 func (f *Flavor) BinlogStateQuery() string { return "SELECT @@GLOBAL.gtid_binlog_state" }
 
-// BecomeReplica are the statements to run on a former primary, with stopped replication, before ChangeSource: MariaDB must be
-// told that its own writes are its position, since an empty one means "from the beginning". The source side of
-// semi-sync must be off by then, or the applier's own commits would wait for an acknowledgement.
+// BecomeReplica returns the statements to run on a former primary, with replication stopped, before ChangeSource. MariaDB must add its own writes to gtid_slave_pos, because an empty position replicates from the beginning. Source-side semi-sync must already be off, or the applier's commits would wait for an ACK.
 func (f *Flavor) BecomeReplica() []string {
 	if f.IsMariaDB() {
 		return []string{"SET GLOBAL gtid_slave_pos=@@GLOBAL.gtid_current_pos"}
@@ -164,34 +156,34 @@ func (f *Flavor) BecomeReplica() []string {
 	return nil
 }
 
-// ReplicaStatusQuery asks for the state of replication; no row means that no source is configured.
+// ReplicaStatusQuery returns the query for the replication status. It yields no row if no source is configured.
 func (f *Flavor) ReplicaStatusQuery() string {
 	switch {
 	case f.IsMariaDB():
 		return "SHOW ALL SLAVES STATUS"
-	case f.replicaSQL():
+	case f.hasReplicaSyntax():
 		return "SHOW REPLICA STATUS"
 	}
 	return "SHOW SLAVE STATUS"
 }
 
-// ReplicasQuery lists the replicas that are registered at a source.
+// ReplicasQuery returns a query for the replicas registered with a source.
 func (f *Flavor) ReplicasQuery() string {
-	if f.replicaSQL() {
+	if f.hasReplicaSyntax() {
 		return "SHOW REPLICAS"
 	}
 	return "SHOW SLAVE HOSTS"
 }
 
-// BinlogStatusQuery asks for the current binary log: columns File and Position.
+// BinlogStatusQuery returns a query for the current binlog coordinates, in the columns File and Position.
 func (f *Flavor) BinlogStatusQuery() string {
-	if f.my(8, 2, 0) {
+	if f.mysqlAtLeast(8, 2, 0) {
 		return "SHOW BINARY LOG STATUS"
 	}
 	return "SHOW MASTER STATUS"
 }
 
-// ReplicaStatus is what a server says about its replication. A nil field is unknown: the server did not say.
+// ReplicaStatus is the parsed output of SHOW REPLICA STATUS. A field is nil if the server did not report it.
 type ReplicaStatus struct {
 	SourceHost     *string
 	SourcePort     *uint32
@@ -203,21 +195,20 @@ type ReplicaStatus struct {
 	LastIOError    *string
 	LastSQLErrno   *uint32
 	LastSQLError   *string
-	Received       *string // nil on MariaDB when empty: after a restart that means "not known"
+	Received       *string // nil if empty on MariaDB, where it is unknown after a restart
 	Applied        *string
-	ReadPosition   string // FILE:POSITION in the source's binary log; it moves within a transaction too. Empty if not known
+	ReadPosition   string // FILE:POSITION in the source's binlog, or ""; advances mid-transaction
 	AutoPosition   *bool
-	SecondsBehind  *uint64 // nil when the server says NULL
-	Heartbeats     *uint64 // MariaDB: how many were received
-	HeartbeatMS    *uint64 // MariaDB: how often they are due
-	Delay          *uint32 // seconds for which the applier holds each transaction back on purpose
+	SecondsBehind  *uint64 // nil for NULL
+	Heartbeats     *uint64 // MariaDB: heartbeats received
+	HeartbeatMS    *uint64 // MariaDB: heartbeat period
+	Delay          *uint32 // configured replication delay in seconds
 }
 
-// ParseReplicaStatus reads a row of ReplicaStatusQuery, given as column name to value without the columns that are
-// NULL. Values that cannot be read are left unknown.
+// ParseReplicaStatus parses a row of ReplicaStatusQuery, keyed by column name with NULL columns omitted. Values that cannot be parsed are left nil.
 func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 	src, rep := "Source", "Replica"
-	if !f.replicaSQL() {
+	if !f.hasReplicaSyntax() {
 		src, rep = "Master", "Slave"
 	}
 	r := statusRow(row)
@@ -232,10 +223,9 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 		s.ReadPosition = row[src+"_Log_File"] + ":" + pos
 	}
 	if f.IsMariaDB() {
-		// A restarted server has thrown away what it had received and not applied, and START SLAVE makes what was applied its Gtid_IO_Pos. The source's number is 0 until it was reached again
-		// (seen on 10.11.14).
+		// A restart discards unapplied relay log transactions, and START SLAVE resets Gtid_IO_Pos to the applied position. Master_Server_Id is 0 until the receiver reconnects (observed on 10.11.14).
 		if s.SourceServerID == nil || *s.SourceServerID != 0 {
-			s.Received = r.filled("Gtid_IO_Pos")
+			s.Received = r.nonEmpty("Gtid_IO_Pos")
 		}
 		s.Applied = r.text("Gtid_Slave_Pos")
 		if v := r.text("Using_Gtid"); v != nil {
@@ -260,25 +250,24 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 	return s
 }
 
-// WaitPosition is a query that waits until the server has applied a position, at most for the timeout (at least 1
-// ms, in milliseconds). On MariaDB it is for replicas only: a primary never reaches it. The answer goes to Waited.
+// WaitPosition returns a query that waits until the server has applied a position. The timeout is rounded to milliseconds and is at least 1ms. On MariaDB it works only on replicas; a primary never reaches the position. Pass the result to ParseWaitResult.
 func (f *Flavor) WaitPosition(position string, timeout time.Duration) string {
 	fn := f.pick("WAIT_FOR_EXECUTED_GTID_SET", "MASTER_GTID_WAIT")
 	return "SELECT " + fn + "(" + value.String(position) + ", " + seconds(max(timeout, time.Millisecond)) + ")"
 }
 
-// Waited reads the single value of WaitPosition: reached or timed out. Anything else, as NULL, is an error.
-func (f *Flavor) Waited(answer string) (reached bool, err error) {
+// ParseWaitResult reports whether a WaitPosition query reached the position or timed out. Any other result, such as NULL, is an error.
+func (f *Flavor) ParseWaitResult(result string) (reached bool, err error) {
 	switch {
-	case answer == "0":
+	case result == "0":
 		return true, nil
-	case answer == f.pick("1", "-1"):
+	case result == f.pick("1", "-1"):
 		return false, nil
 	}
-	return false, fmt.Errorf("wait for a position: the server answered %q", answer)
+	return false, fmt.Errorf("wait for a position: unexpected result %q", result)
 }
 
-// statusRow is a row as column name to value, without NULLs.
+// statusRow maps column names to values. NULL columns are omitted.
 type statusRow map[string]string
 
 func (r statusRow) text(name string) *string {
@@ -288,8 +277,8 @@ func (r statusRow) text(name string) *string {
 	return nil
 }
 
-// filled is like text, but takes the empty string for not known.
-func (r statusRow) filled(name string) *string {
+// nonEmpty is like text, but treats the empty string as unknown.
+func (r statusRow) nonEmpty(name string) *string {
 	if v := r[name]; v != "" {
 		return &v
 	}

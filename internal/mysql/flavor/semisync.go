@@ -7,33 +7,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// SemiSync names the variables of one family of semi-synchronous replication: source/replica (MySQL 8.0.26 and later) or
-// master/slave (before, MariaDB, and upgraded servers that still have the old plugins).
+// SemiSync builds statements for one variant of the semi-sync variable names. MySQL 8.0.26 and later use source/replica. Older versions, MariaDB, and upgraded servers with the old plugins use master/slave.
 type SemiSync struct {
 	source, replica string
-	counts          bool // the number of acknowledgements can be chosen
+	hasAckCount     bool // the number of required ACKs is configurable
 }
 
 // Statement is a statement that may have been run already.
 type Statement struct {
 	SQL string
-	// DoneErrno is the error that says so, or 0.
+	// DoneErrno is the error code that means the statement has already been applied, or 0.
 	DoneErrno uint16
 }
 
-// errPluginLoaded is MySQL's "function already exists", which INSTALL PLUGIN gives for a plugin that is there.
+// errPluginLoaded is MySQL's "function already exists" error, which INSTALL PLUGIN returns for an installed plugin.
 const errPluginLoaded = 1125
 
-// InstallSemiSync are the statements that make semi-sync available; none where it is built in. Run them only when
-// DetectSemiSync found nothing in the variables, and before the server is made read-only: a fenced MySQL server installs no plugin.
+// InstallSemiSync returns the statements that install the semi-sync plugins, or nil if semi-sync is built in. Run them only if DetectSemiSync returned nil. The server must still be writable, because a fenced MySQL server cannot install plugins.
 func (f *Flavor) InstallSemiSync(variables map[string]string) []Statement {
-	// Of the two families one may be there by half, and the other can't be loaded beside it.
+	// One of the old master/slave plugins may already be installed, and the new plugins cannot be loaded alongside it.
 	_, master := variables["rpl_semi_sync_master_enabled"]
 	_, slave := variables["rpl_semi_sync_slave_enabled"]
 	switch {
 	case f.IsMariaDB():
 		return nil
-	case f.my(8, 0, 26) && !master && !slave:
+	case f.mysqlAtLeast(8, 0, 26) && !master && !slave:
 		return []Statement{
 			{"INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'", errPluginLoaded},
 			{"INSTALL PLUGIN rpl_semi_sync_replica SONAME 'semisync_replica.so'", errPluginLoaded},
@@ -45,21 +43,19 @@ func (f *Flavor) InstallSemiSync(variables map[string]string) []Statement {
 	}
 }
 
-// SemiSyncVariablesQuery gives the variables for DetectSemiSync and ParseSemiSync, as name and value. MySQL looks through all that it has for
-// it: see SemiSync.VariablesQuery.
+// SemiSyncVariablesQuery returns a query for the name/value rows that DetectSemiSync and ParseSemiSync take. MySQL scans all variables for it; SemiSync.VariablesQuery is faster.
 func (f *Flavor) SemiSyncVariablesQuery() string {
 	return `SHOW GLOBAL VARIABLES LIKE 'rpl\_semi\_sync%'`
 }
 
-// SemiSyncStatusQuery gives the status for ParseSemiSync, as name and value.
+// SemiSyncStatusQuery returns a query for the status name/value rows that ParseSemiSync takes.
 func (f *Flavor) SemiSyncStatusQuery() string { return `SHOW GLOBAL STATUS LIKE 'Rpl\_semi\_sync%'` }
 
-// VariablesQuery gives the same for ParseSemiSync as one row, whose columns are the names, in a seventh of the time. It fails once the
-// plugins are gone.
+// VariablesQuery returns a query for the variables that ParseSemiSync takes, as one row with a column per variable. It is about seven times faster than SemiSyncVariablesQuery, but fails if the plugins are uninstalled.
 func (s *SemiSync) VariablesQuery() string {
 	source, replica := "rpl_semi_sync_"+s.source+"_", "rpl_semi_sync_"+s.replica+"_"
 	names := []string{source + "enabled", source + "wait_point", source + "timeout", source + "wait_no_" + s.replica, replica + "enabled"}
-	if s.counts {
+	if s.hasAckCount {
 		names = append(names, source+"wait_for_"+s.replica+"_count")
 	}
 	for i, name := range names {
@@ -68,7 +64,7 @@ func (s *SemiSync) VariablesQuery() string {
 	return "SELECT " + strings.Join(names, ", ")
 }
 
-// DetectSemiSync finds the family by the variables that exist; nil if source or replica side is not there.
+// DetectSemiSync determines the naming variant from the server's variables. It returns nil unless both the source and replica plugins are loaded.
 func (f *Flavor) DetectSemiSync(variables map[string]string) *SemiSync {
 	for _, s := range []SemiSync{{"source", "replica", true}, {"master", "slave", !f.IsMariaDB()}} {
 		_, a := variables["rpl_semi_sync_"+s.source+"_enabled"]
@@ -80,12 +76,10 @@ func (f *Flavor) DetectSemiSync(variables map[string]string) *SemiSync {
 	return nil
 }
 
-// AckTimeoutMS is how long a commit waits for its acknowledgement before it falls back to asynchronous replication, in
-// milliseconds: 49.7 days, the longest that both families' older versions take. Pelorus never wants to fall back.
+// AckTimeoutMS is the semi-sync timeout in milliseconds, after which the source falls back to asynchronous replication. To avoid any fallback it is 49.7 days, the maximum that older MySQL and MariaDB versions accept.
 const AckTimeoutMS = 1<<32 - 1
 
-// EnableSource turns the source side on, lossless and without falling back, for commits that begin from now on. acks is
-// how many replicas must have a transaction; MariaDB always waits for one.
+// EnableSource returns the statements that enable lossless source-side semi-sync, without fallback, for subsequent commits. acks is the number of replicas that must acknowledge a transaction. MariaDB always waits for one.
 func (s *SemiSync) EnableSource(acks int) []string {
 	v := "SET GLOBAL rpl_semi_sync_" + s.source + "_"
 	out := []string{
@@ -93,19 +87,18 @@ func (s *SemiSync) EnableSource(acks int) []string {
 		v + "timeout=" + strconv.Itoa(AckTimeoutMS),
 		v + "wait_no_" + s.replica + "=ON",
 	}
-	if s.counts {
+	if s.hasAckCount {
 		out = append(out, v+"wait_for_"+s.replica+"_count="+strconv.Itoa(max(1, acks)))
 	}
 	return append(out, v+"enabled=ON")
 }
 
-// DisableSource turns the source side off. **Commits that wait are then answered OK without an acknowledgement**: cut
-// the clients first.
+// DisableSource returns the statements that disable source-side semi-sync. Waiting commits then return OK without an ACK, so the caller must disconnect the clients first.
 func (s *SemiSync) DisableSource() []string {
 	return []string{"SET GLOBAL rpl_semi_sync_" + s.source + "_enabled=OFF"}
 }
 
-// SetReplica turns the replica side on or off. It takes effect when the receiver is started again.
+// SetReplica returns the statements that enable or disable replica-side semi-sync. The change takes effect when the receiver restarts.
 func (s *SemiSync) SetReplica(on bool) []string {
 	word := "OFF"
 	if on {
@@ -114,21 +107,21 @@ func (s *SemiSync) SetReplica(on bool) []string {
 	return []string{"SET GLOBAL rpl_semi_sync_" + s.replica + "_enabled=" + word}
 }
 
-// SemiSyncStatus is the state of both sides. A nil field is unknown.
+// SemiSyncStatus is the source-side and replica-side semi-sync state. A nil field is unknown.
 type SemiSyncStatus struct {
 	SourceEnabled  *bool
 	ReplicaEnabled *bool
-	ReplicaActive  *bool   // the replica side really acknowledges
-	Clients        *uint32 // replicas connected that acknowledge; lags a second behind on MySQL
+	ReplicaActive  *bool   // the replica is actually sending ACKs
+	Clients        *uint32 // connected semi-sync replicas; lags by a second on MySQL
 	WaitPoint      *string
 	TimeoutMS      *uint64
-	WaitNoReplica  *bool   // waits also when no replica is connected
+	WaitNoReplica  *bool   // commits wait even when no replica is connected
 	AckCount       *uint32 // nil on MariaDB: always one
-	NoTx           *uint64 // commits that were not acknowledged; if it grows, semi-sync is not lossless
+	NoTx           *uint64 // unacknowledged commits; an increase means semi-sync is not lossless
 	YesTx          *uint64
 }
 
-// ParseSemiSync reads variables and status, each as name to value.
+// ParseSemiSync parses system variables and status variables, both keyed by name.
 func (s *SemiSync) ParseSemiSync(variables, status map[string]string) SemiSyncStatus {
 	v, st := statusRow(variables), statusRow(status)
 	src, rep := "rpl_semi_sync_"+s.source+"_", "rpl_semi_sync_"+s.replica+"_"
@@ -141,18 +134,17 @@ func (s *SemiSync) ParseSemiSync(variables, status map[string]string) SemiSyncSt
 	}
 }
 
-// MinAckTimeoutMS is the shortest timeout that counts as not falling back: 24 days, above any that people choose.
+// MinAckTimeoutMS is the shortest timeout that is treated as "never fall back". At 24 days it exceeds any timeout that is meant to expire.
 const MinAckTimeoutMS = 1 << 31
 
-// Lossless says whether a source is so set that no commit is answered before enough replicas have it. The server's own
-// "status ON" is no evidence for it. That each acker really acknowledges is to be asked of the ackers.
+// Lossless reports whether the source's settings guarantee that no commit returns before enough replicas have received it. Rpl_semi_sync_source_status=ON alone does not prove this. Whether a replica actually sends ACKs must be checked on that replica.
 func (s SemiSyncStatus) Lossless() fact.Truth {
 	t := fact.And(holds(s.SourceEnabled), is(s.WaitPoint, func(p string) bool { return p == "AFTER_SYNC" }),
 		is(s.TimeoutMS, func(ms uint64) bool { return ms >= MinAckTimeoutMS }), holds(s.WaitNoReplica))
 	return t
 }
 
-// HasAckers says whether at least n acknowledging replicas are connected to a source.
+// HasAckers reports whether at least n semi-sync replicas are connected to the source.
 func (s SemiSyncStatus) HasAckers(n uint32) fact.Truth {
 	return is(s.Clients, func(c uint32) bool { return c >= n })
 }

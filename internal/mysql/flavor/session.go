@@ -5,12 +5,10 @@ import (
 	"time"
 )
 
-// NoBinlog keeps the statements of a session out of the binary log, and off the server's position.
+// NoBinlog returns the statement that keeps a session's writes out of the binlog and the GTID position.
 func (f *Flavor) NoBinlog() string { return "SET SESSION sql_log_bin=0" }
 
-// TrackGTID makes a session say the GTID of each of its commits in the OK packet: as a GTID entry on MySQL, as a
-// variable last_gtid on MariaDB. Variables are the session variables whose changes are to be told as well, by
-// comma. A reset of the connection undoes it.
+// TrackGTID returns the statement that makes a session report each commit's GTID in the OK packet. MySQL sends a GTID entry, and MariaDB the variable last_gtid. variables is a comma-separated list of other session variables to track. Resetting the connection disables tracking.
 func (f *Flavor) TrackGTID(variables string) string {
 	if f.IsMariaDB() {
 		if variables != "" {
@@ -21,8 +19,7 @@ func (f *Flavor) TrackGTID(variables string) string {
 	return "SET SESSION session_track_gtids=OWN_GTID, SESSION session_track_system_variables='" + variables + "'"
 }
 
-// StatementTimeout limits how long a statement of the session may run, in milliseconds; zero is no limit. MySQL's limit
-// is for SELECT only.
+// StatementTimeout returns the statement that limits execution time in the session, with millisecond precision. Zero means no limit. On MySQL the limit applies only to SELECT.
 func (f *Flavor) StatementTimeout(d time.Duration) string {
 	if f.IsMariaDB() {
 		return "SET SESSION max_statement_time=" + seconds(d)

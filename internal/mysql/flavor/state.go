@@ -2,7 +2,7 @@ package flavor
 
 import "strings"
 
-// StateQuery asks for all that one cheap SELECT tells of a server (0.1 ms): one row, for ParseState.
+// StateQuery returns a cheap (0.1ms) single-row query for the server's state. Pass the row to ParseState.
 func (f *Flavor) StateQuery() string {
 	if f.IsMariaDB() {
 		return "SELECT VERSION() AS version, @@GLOBAL.server_id AS server_id, @@GLOBAL.read_only AS read_only," +
@@ -14,7 +14,7 @@ func (f *Flavor) StateQuery() string {
 		" @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged"
 }
 
-// State is what StateQuery tells. A nil field is unknown, or does not exist in the family.
+// State is the result of StateQuery. A nil field is unknown or does not exist in this flavor.
 type State struct {
 	Version       *string
 	ServerID      *uint32
@@ -24,12 +24,12 @@ type State struct {
 	OfflineMode   *bool // MySQL
 	Executed      *string
 	Purged        *string // MySQL
-	BinlogPos     *string // MariaDB: the last transactions in its binary log, its own ones included
+	BinlogPos     *string // MariaDB: last GTIDs in the binlog, including local writes
 	SlavePos      *string // MariaDB: the last replicated transactions
-	BinlogState   *string // MariaDB: the last transaction of each server in the history of its binary log
+	BinlogState   *string // MariaDB: last GTID of each server in the binlog history
 }
 
-// ParseState reads the row of StateQuery, as column name to value without NULLs. MySQL's sets lose their line breaks.
+// ParseState parses the row of StateQuery, keyed by column name with NULL columns omitted. It removes line breaks from MySQL GTID sets.
 func (f *Flavor) ParseState(row map[string]string) State {
 	r := statusRow(row)
 	s := State{
@@ -53,8 +53,7 @@ func (r statusRow) oneLine(name string) *string {
 	return v
 }
 
-// IsStuckCommit says whether a State of SHOW PROCESSLIST is that of a commit that waits for an acknowledgement, or is
-// queued behind one that does. A moment in this state is normal; many for long are not.
+// IsStuckCommit reports whether a process list state belongs to a commit that waits for a semi-sync ACK or is queued behind one. Brief waits are normal; many long ones are not.
 func (f *Flavor) IsStuckCommit(state string) bool {
 	if f.IsMariaDB() {
 		return f.AwaitsAck(state) || state == "Commit"
@@ -62,16 +61,15 @@ func (f *Flavor) IsStuckCommit(state string) bool {
 	return f.AwaitsAck(state) || state == "waiting for handler commit"
 }
 
-// IsBlockedApplier says whether a User and a State of SHOW PROCESSLIST are those of an applier that waits for a lock on the whole server or on a table.
-// MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they come to its lock.
+// IsBlockedApplier reports whether a process list entry is an applier that waits for a global or table lock. MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock itself.
 func (f *Flavor) IsBlockedApplier(user, state string) bool {
-	return user == "system user" && (f.IsWaiting(state) || state == "Waiting for table metadata lock" || state == "Waiting due to global read lock")
+	return user == "system user" && (f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" || state == "Waiting due to global read lock")
 }
 
-// AwaitsAck says whether a State of SHOW PROCESSLIST is that of a commit that waits for an acknowledgement itself.
+// AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a semi-sync ACK.
 func (f *Flavor) AwaitsAck(state string) bool {
 	return strings.HasPrefix(state, "Waiting for semi-sync ACK from ")
 }
 
-// PreparedXAQuery lists prepared XA transactions, one row each. A fenced server is only still when there is none.
+// PreparedXAQuery returns a query with one row per prepared XA transaction. A fenced server is quiescent only if there are none.
 func (f *Flavor) PreparedXAQuery() string { return "XA RECOVER" }

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// ErrDiverged says that two MariaDB positions have different transactions with the same number.
+// ErrDiverged indicates that two MariaDB positions have different transactions with the same sequence number.
 var ErrDiverged = errors.New("histories have diverged")
 
 // Triple is one MariaDB GTID: domain, server, sequence number.
@@ -21,7 +21,7 @@ type Triple struct {
 	Seq    uint64
 }
 
-// String is DOMAIN-SERVER-SEQ.
+// String returns DOMAIN-SERVER-SEQ.
 func (t Triple) String() string { return string(t.append(nil)) }
 
 func (t Triple) append(dst []byte) []byte {
@@ -30,15 +30,13 @@ func (t Triple) append(dst []byte) []byte {
 	return strconv.AppendUint(append(dst, '-'), t.Seq, 10)
 }
 
-// Domains is a MariaDB position: the last transaction of each domain, sorted by domain, each domain once. Nil is the
-// empty position.
+// Domains is a MariaDB position: the last GTID of each replication domain, sorted by domain. Nil is the empty position.
 type Domains []Triple
 
-// Run is what one position has beyond another in one domain: the numbers First to Last, of which only the last one's
-// server is known.
+// Run is the range of sequence numbers, First to Last, by which one position is ahead of another in a domain. Only the server ID of the last transaction is known.
 type Run struct {
 	Domain uint32
-	Server uint32 // of the last
+	Server uint32 // of the last transaction
 	First  uint64
 	Last   uint64
 }
@@ -51,10 +49,10 @@ func (r Run) append(dst []byte) []byte {
 	return dst
 }
 
-// String is DOMAIN-SERVER-FIRST..LAST.
+// String returns DOMAIN-SERVER-FIRST..LAST.
 func (r Run) String() string { return string(r.append(nil)) }
 
-// ParseTriple reads one MariaDB GTID.
+// ParseTriple parses one MariaDB GTID.
 func ParseTriple(text string) (Triple, error) {
 	d, rest, ok1 := strings.Cut(text, "-")
 	s, n, ok2 := strings.Cut(rest, "-")
@@ -67,8 +65,7 @@ func ParseTriple(text string) (Triple, error) {
 	return Triple{uint32(domain), uint32(server), seq}, nil
 }
 
-// ParseDomains reads a MariaDB position: triples separated by commas, in any order, white space around them; a domain
-// that comes twice is an error, as with the server.
+// ParseDomains parses a MariaDB position: comma-separated GTIDs in any order, with optional white space. Like the server, it rejects duplicate domains.
 func ParseDomains(text string) (Domains, error) {
 	if len(text) > MaxText {
 		return nil, fmt.Errorf("parse gtid position: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)
@@ -93,7 +90,7 @@ func ParseDomains(text string) (Domains, error) {
 	return out, nil
 }
 
-// ParseTriples reads a list of MariaDB GTIDs in any order, in which a domain may come several times, as in the state of a binary log.
+// ParseTriples parses an unordered list of MariaDB GTIDs in which domains may repeat, such as gtid_binlog_state.
 func ParseTriples(text string) ([]Triple, error) {
 	if len(text) > MaxText {
 		return nil, fmt.Errorf("parse gtid list: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)
@@ -112,7 +109,7 @@ func ParseTriples(text string) ([]Triple, error) {
 	return out, nil
 }
 
-// String is the text that servers take: triples by domain, separated by commas.
+// String returns the position in the server's format: comma-separated GTIDs in domain order.
 func (d Domains) String() string {
 	var b []byte
 	for i, t := range d {
@@ -133,7 +130,7 @@ func (d Domains) Last(domain uint32) (t Triple, ok bool) {
 	return d[i], true
 }
 
-// Add returns the position with t as the last transaction of its domain, whatever it was before.
+// Add returns a copy of d in which t unconditionally replaces the last GTID of its domain.
 func (d Domains) Add(t Triple) Domains {
 	i, ok := slices.BinarySearchFunc(d, t.Domain, func(x Triple, domain uint32) int { return cmp.Compare(x.Domain, domain) })
 	out := slices.Clone(d)
@@ -144,7 +141,7 @@ func (d Domains) Add(t Triple) Domains {
 	return slices.Insert(out, i, t)
 }
 
-// Compare says how d stands to e, domain by domain; see the function Compare. It is never Unknown.
+// Compare compares d with e domain by domain, as the package-level Compare describes. It never returns Unknown.
 func (d Domains) Compare(e Domains) Order {
 	behind, ahead, diverged := false, false, false
 	d.pair(e, func(a, b *Triple) {
@@ -168,10 +165,10 @@ func (d Domains) Compare(e Domains) Order {
 	return Equal
 }
 
-// Contains says whether all transactions up to e are in d. Within a domain it is true for the same GTID, or a lower number of
-// the server that d's last is from (a server gives a number twice only if it was rewound in between); false when d is
-// not that far or has another server's transaction of that number; unknown when d is further and its last is of
-// another server.
+// Contains reports whether d includes all transactions up to e. For each domain the result is:
+//   - True if both GTIDs are from the same server and e is not ahead. A server reuses a sequence number only after it has been rewound.
+//   - False if d is behind, or has the same sequence number from a different server.
+//   - Unknown if d is ahead and its last GTID is from a different server.
 func (d Domains) Contains(e Domains) fact.Truth {
 	out := fact.True
 	d.pair(e, func(a, b *Triple) {
@@ -186,7 +183,7 @@ func (d Domains) Contains(e Domains) fact.Truth {
 	return out
 }
 
-// Union returns the later of both in each domain, or ErrDiverged.
+// Union returns the later GTID in each domain, or ErrDiverged.
 func (d Domains) Union(e Domains) (Domains, error) {
 	var out Domains
 	var bad *Triple
@@ -208,8 +205,7 @@ func (d Domains) Union(e Domains) (Domains, error) {
 	return out, nil
 }
 
-// Subtract returns what d has and e lacks, by domain. Where both have the same number from different servers, that
-// transaction is counted as lacking.
+// Subtract returns the transactions of d that e lacks, by domain. A GTID with the same sequence number but a different server counts as missing.
 func (d Domains) Subtract(e Domains) []Run {
 	var out []Run
 	d.pair(e, func(a, b *Triple) {
@@ -226,7 +222,7 @@ func (d Domains) Subtract(e Domains) []Run {
 	return out
 }
 
-// pair calls f for each domain of either, in order; nil where a position lacks it.
+// pair calls f for each domain of either position, in order. An argument is nil if its position lacks the domain.
 func (d Domains) pair(e Domains, f func(a, b *Triple)) {
 	i, j := 0, 0
 	for i < len(d) || j < len(e) {

@@ -40,7 +40,7 @@ func TestDomainsRelations(t *testing.T) {
 		a, b     string
 		order    Order
 		contains fact.Truth // a contains b
-		extra    string     // a minus b
+		diff     string     // a minus b
 	}{
 		{"", "", Equal, fact.True, ""},
 		{"0-1-5", "", Ahead, fact.True, "0-1-1..5"},
@@ -67,8 +67,8 @@ func TestDomainsRelations(t *testing.T) {
 		if got := a.Contains(b); got != c.contains {
 			t.Errorf("%q contains %q: %v, want %v", c.a, c.b, got, c.contains)
 		}
-		if diff.String() != c.extra || diff.Empty() != (c.extra == "") {
-			t.Errorf("%q minus %q = %q, want %q", c.a, c.b, diff, c.extra)
+		if diff.String() != c.diff || diff.Empty() != (c.diff == "") {
+			t.Errorf("%q minus %q = %q, want %q", c.a, c.b, diff, c.diff)
 		}
 	}
 }
@@ -87,19 +87,19 @@ func TestUnknownPositions(t *testing.T) {
 		if got := pair[0].Contains(pair[1]); got != fact.Unknown {
 			t.Errorf("%v contains %v: %v", pair[0], pair[1], got)
 		}
-		if _, err := pair[0].Subtract(pair[1]); !errors.Is(err, ErrFamily) {
+		if _, err := pair[0].Subtract(pair[1]); !errors.Is(err, ErrFlavorMismatch) {
 			t.Errorf("difference: %v", err)
 		}
-		if _, err := pair[0].Union(pair[1]); !errors.Is(err, ErrFamily) {
+		if _, err := pair[0].Union(pair[1]); !errors.Is(err, ErrFlavorMismatch) {
 			t.Errorf("union: %v", err)
 		}
 	}
-	if _, err := Parse(NoFamily, "0-1-1"); !errors.Is(err, ErrFamily) {
-		t.Errorf("Parse without a family: %v", err)
+	if _, err := Parse(NoFlavor, "0-1-1"); !errors.Is(err, ErrFlavorMismatch) {
+		t.Errorf("Parse without a flavor: %v", err)
 	}
 }
 
-// drawDomains draws from a small world, so that equal numbers of different servers are frequent.
+// drawDomains draws from a small value range, so that different servers often have equal sequence numbers.
 func drawDomains(t *rapid.T, label string) Domains {
 	var d Domains
 	for domain := range uint32(3) {

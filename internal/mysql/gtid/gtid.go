@@ -1,8 +1,6 @@
-// Package gtid is the algebra of replication positions of both families: MySQL's sets of transactions and MariaDB's last
-// transaction per domain. It parses and prints them as the servers do, compares, unites and subtracts them.
+// Package gtid parses, formats, compares and combines replication positions. A position is a GTID set on MySQL, and the last GTID of each domain on MariaDB.
 //
-// It talks to no server and does not decide what follows from a comparison. What a position cannot tell (MariaDB's says
-// nothing of the transactions below its last) is reported as unknown or diverged, never guessed.
+// A MariaDB position does not identify the transactions before its last one. When a result cannot be determined, the package reports unknown or diverged instead of guessing.
 package gtid
 
 import (
@@ -12,18 +10,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// Family says whose GTIDs they are. The zero value is no family.
-type Family uint8
+// Flavor identifies the GTID implementation. The zero value is NoFlavor.
+type Flavor uint8
 
-// The two families.
+// GTID flavors.
 const (
-	NoFamily Family = iota
+	NoFlavor Flavor = iota
 	MySQL
 	MariaDB
 )
 
-// String is "mysql" or "mariadb".
-func (f Family) String() string {
+// String returns "mysql", "mariadb" or "unknown".
+func (f Flavor) String() string {
 	switch f {
 	case MySQL:
 		return "mysql"
@@ -33,28 +31,28 @@ func (f Family) String() string {
 	return "unknown"
 }
 
-// MaxText is the longest text that is parsed, in bytes: 8 MiB is more than 150,000 UUIDs with an interval each.
+// MaxText is the maximum length in bytes of a position to parse. 8 MiB holds more than 150,000 UUIDs with one interval each.
 const MaxText = 8 << 20
 
-// ErrSyntax is in the chain of every error about text or bytes that are no position.
+// ErrSyntax is wrapped by every parse error for a malformed position.
 var ErrSyntax = errors.New("malformed gtid")
 
-// ErrFamily is in the chain of errors about positions of different families, or of none.
-var ErrFamily = errors.New("positions of different families")
+// ErrFlavorMismatch is wrapped by errors about positions whose flavors differ or are unknown.
+var ErrFlavorMismatch = errors.New("GTID positions have different flavors")
 
-// Order is how two positions stand to each other.
+// Order is the result of comparing two positions.
 type Order uint8
 
 // The results of Compare.
 const (
-	Unknown  Order = iota // at least one of the positions is not known, or their families differ
+	Unknown  Order = iota // a position is unknown, or the flavors differ
 	Equal                 // the same transactions
-	Behind                // the first lacks transactions of the second, and has none of its own
-	Ahead                 // the first has transactions that the second lacks, and lacks none
+	Behind                // the first is a proper subset of the second
+	Ahead                 // the first is a proper superset of the second
 	Diverged              // each has transactions that the other lacks
 )
 
-// String is the order in one word.
+// String returns the name of the order.
 func (o Order) String() string {
 	switch o {
 	case Equal:
@@ -69,54 +67,52 @@ func (o Order) String() string {
 	return "unknown"
 }
 
-// Position is what a server has executed or received, in either family. It is immutable. The zero value is an unknown
-// position, which is not the same as an empty one.
+// Position is an immutable MySQL or MariaDB replication position. The zero value is an unknown position, which differs from an empty one.
 type Position struct {
-	family Family
+	flavor Flavor
 	set    Set     // MySQL
 	list   Domains // MariaDB
 }
 
-// OfSet makes a position of a MySQL set.
-func OfSet(s Set) Position { return Position{family: MySQL, set: s} }
+// FromSet returns the position for a MySQL GTID set.
+func FromSet(s Set) Position { return Position{flavor: MySQL, set: s} }
 
-// OfDomains makes a position of a MariaDB list.
-func OfDomains(d Domains) Position { return Position{family: MariaDB, list: d} }
+// FromDomains returns the position for a MariaDB GTID list.
+func FromDomains(d Domains) Position { return Position{flavor: MariaDB, list: d} }
 
-// Parse reads a position in the text form of its family. Empty text is the empty position: the caller decides whether
-// that may mean "not known", as with MariaDB's Gtid_IO_Pos after a restart.
-func Parse(f Family, text string) (Position, error) {
+// Parse parses a position of flavor f. An empty string yields the empty position. The caller must handle cases where empty means unknown, such as MariaDB's Gtid_IO_Pos after a restart.
+func Parse(f Flavor, text string) (Position, error) {
 	switch f {
 	case MySQL:
 		s, err := ParseSet(text)
-		return Position{family: MySQL, set: s}, err
+		return Position{flavor: MySQL, set: s}, err
 	case MariaDB:
 		d, err := ParseDomains(text)
-		return Position{family: MariaDB, list: d}, err
+		return Position{flavor: MariaDB, list: d}, err
 	}
-	return Position{}, fmt.Errorf("parse position %q: %w", clip(text), ErrFamily)
+	return Position{}, fmt.Errorf("parse position %q: %w", clip(text), ErrFlavorMismatch)
 }
 
-// Family says whose position it is; NoFamily if it is unknown.
-func (p Position) Family() Family { return p.family }
+// Flavor returns the flavor of the position, or NoFlavor if it is unknown.
+func (p Position) Flavor() Flavor { return p.flavor }
 
-// Known says whether there is a position at all.
-func (p Position) Known() bool { return p.family != NoFamily }
+// Known reports whether p is a known position, possibly an empty one.
+func (p Position) Known() bool { return p.flavor != NoFlavor }
 
-// Empty says that the position is known and has no transaction.
+// Empty reports whether p is known and contains no transactions.
 func (p Position) Empty() bool {
-	return p.family != NoFamily && p.set.Empty() && len(p.list) == 0
+	return p.flavor != NoFlavor && p.set.Empty() && len(p.list) == 0
 }
 
-// Set returns the MySQL set; ok is false if it is none.
-func (p Position) Set() (s Set, ok bool) { return p.set, p.family == MySQL }
+// Set returns the GTID set. ok is false unless p is a MySQL position.
+func (p Position) Set() (s Set, ok bool) { return p.set, p.flavor == MySQL }
 
-// Domains returns the MariaDB list; ok is false if it is none. The caller must not change it.
-func (p Position) Domains() (d Domains, ok bool) { return p.list, p.family == MariaDB }
+// Domains returns the GTID list, which the caller must not modify. ok is false unless p is a MariaDB position.
+func (p Position) Domains() (d Domains, ok bool) { return p.list, p.flavor == MariaDB }
 
-// String is the canonical text, which servers accept; an unknown position is "", so ask Known first.
+// String returns the canonical text, which servers accept. Both unknown and empty positions yield "", so check Known first.
 func (p Position) String() string {
-	switch p.family {
+	switch p.flavor {
 	case MySQL:
 		return p.set.String()
 	case MariaDB:
@@ -125,14 +121,12 @@ func (p Position) String() string {
 	return ""
 }
 
-// Compare says how a stands to b. Of MariaDB positions it compares domain by domain: equal sequence numbers of
-// different servers are a divergence; a smaller number counts as behind, although a position cannot prove that the
-// histories below it are the same.
+// Compare returns the order of a relative to b. MariaDB positions are compared domain by domain. Equal sequence numbers from different servers are Diverged. A lower number counts as Behind, although the positions cannot prove that the earlier histories match.
 func Compare(a, b Position) Order {
-	if a.family != b.family {
+	if a.flavor != b.flavor {
 		return Unknown
 	}
-	switch a.family {
+	switch a.flavor {
 	case MySQL:
 		return a.set.Compare(b.set)
 	case MariaDB:
@@ -141,13 +135,12 @@ func Compare(a, b Position) Order {
 	return Unknown
 }
 
-// Contains says whether all transactions of q are in p. For MariaDB it is unknown when p is beyond q within a domain
-// and the servers differ: q's transaction may be in p's history, or have been written by a server that lost its reign.
+// Contains reports whether p includes all transactions of q. On MariaDB the result is unknown if p is ahead of q in a domain and the server IDs differ. The last transaction of q could then be in p's history or be an errant write of a former primary.
 func (p Position) Contains(q Position) fact.Truth {
-	if p.family != q.family {
+	if p.flavor != q.flavor {
 		return fact.Unknown
 	}
-	switch p.family {
+	switch p.flavor {
 	case MySQL:
 		return fact.Of(p.set.Contains(q.set))
 	case MariaDB:
@@ -156,37 +149,36 @@ func (p Position) Contains(q Position) fact.Truth {
 	return fact.Unknown
 }
 
-// Union returns the position that has the transactions of both: for MariaDB the later of both in each domain. Diverged
-// MariaDB positions have no union.
+// Union returns the position that includes the transactions of both. On MariaDB it takes the later GTID in each domain, and fails if a domain has diverged.
 func (p Position) Union(q Position) (Position, error) {
-	if p.family != q.family || p.family == NoFamily {
-		return Position{}, fmt.Errorf("union of %v and %v positions: %w", p.family, q.family, ErrFamily)
+	if p.flavor != q.flavor || p.flavor == NoFlavor {
+		return Position{}, fmt.Errorf("union of %v and %v positions: %w", p.flavor, q.flavor, ErrFlavorMismatch)
 	}
-	if p.family == MySQL {
-		return OfSet(p.set.Union(q.set)), nil
+	if p.flavor == MySQL {
+		return FromSet(p.set.Union(q.set)), nil
 	}
 	d, err := p.list.Union(q.list)
-	return Position{family: MariaDB, list: d}, err
+	return Position{flavor: MariaDB, list: d}, err
 }
 
-// Subtract returns what p has and q lacks: the errant transactions of a replica at p whose source is at q.
+// Subtract returns the transactions of p that q lacks. For a replica at p and its source at q, these are the errant transactions.
 func (p Position) Subtract(q Position) (Difference, error) {
-	if p.family != q.family || p.family == NoFamily {
-		return Difference{}, fmt.Errorf("difference of %v and %v positions: %w", p.family, q.family, ErrFamily)
+	if p.flavor != q.flavor || p.flavor == NoFlavor {
+		return Difference{}, fmt.Errorf("difference of %v and %v positions: %w", p.flavor, q.flavor, ErrFlavorMismatch)
 	}
-	if p.family == MySQL {
+	if p.flavor == MySQL {
 		return Difference{set: p.set.Subtract(q.set)}, nil
 	}
 	return Difference{runs: p.list.Subtract(q.list)}, nil
 }
 
-// Difference is what one position has and another lacks.
+// Difference holds the transactions that one position has and another lacks.
 type Difference struct {
 	set  Set
 	runs []Run
 }
 
-// Empty says that there is nothing.
+// Empty reports whether the difference contains no transactions.
 func (d Difference) Empty() bool { return d.set.Empty() && len(d.runs) == 0 }
 
 // Set returns the difference of MySQL positions.
@@ -195,7 +187,7 @@ func (d Difference) Set() Set { return d.set }
 // Runs returns the difference of MariaDB positions. The caller must not change it.
 func (d Difference) Runs() []Run { return d.runs }
 
-// String shows the difference to people: a MySQL set, or runs like 0-11-51..53 (domain, last server, numbers).
+// String formats the difference for display, as a MySQL GTID set or as MariaDB runs such as 0-11-51..53 (domain, last server ID, sequence numbers).
 func (d Difference) String() string {
 	if len(d.runs) == 0 {
 		return d.set.String()

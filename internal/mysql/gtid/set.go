@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// MaxNumber is the largest transaction number that MySQL gives.
+// MaxNumber is the largest transaction number that MySQL assigns.
 const MaxNumber = 1<<63 - 2
 
-// SID names a line of transactions: the UUID of the server that began them, and a tag (MySQL 8.3 and later) or "".
+// SID is the source identifier of a MySQL GTID: the originating server's UUID and an optional tag (MySQL 8.3 and later).
 type SID struct {
 	UUID [16]byte
 	Tag  string // lower case, up to 32 letters, digits and underscores, no digit first
 }
 
-// String is uuid or uuid:tag.
+// String returns uuid or uuid:tag.
 func (s SID) String() string {
 	b := appendUUID(make([]byte, 0, 36+33), s.UUID)
 	if s.Tag != "" {
@@ -25,7 +25,7 @@ func (s SID) String() string {
 	return string(b)
 }
 
-// compareSIDs is the canonical order: by the UUID's bytes, then by tag, untagged first.
+// compareSIDs defines the canonical order: by UUID bytes, then by tag, with untagged first.
 func compareSIDs(a, b SID) int {
 	if c := slices.Compare(a.UUID[:], b.UUID[:]); c != 0 {
 		return c
@@ -33,25 +33,24 @@ func compareSIDs(a, b SID) int {
 	return strings.Compare(a.Tag, b.Tag)
 }
 
-// Interval is the transactions from First to Last, both included; 1 <= First <= Last <= MaxNumber.
+// Interval is an inclusive range of transaction numbers, where 1 <= First <= Last <= MaxNumber.
 type Interval struct{ First, Last int64 }
 
-// Set is a MySQL GTID set. It is immutable and canonical: lines sorted, intervals sorted, disjoint and not adjacent, no
-// line without an interval. The zero value is the empty set.
-type Set struct{ lines []line }
+// Set is an immutable MySQL GTID set in canonical form. SIDs are sorted and have at least one interval each. Intervals are sorted, disjoint and not adjacent. The zero value is the empty set.
+type Set struct{ entries []sidEntry }
 
-type line struct {
+type sidEntry struct {
 	sid       SID
 	intervals []Interval
 }
 
-// Empty says that there is no transaction in the set.
-func (s Set) Empty() bool { return len(s.lines) == 0 }
+// Empty reports whether the set contains no transactions.
+func (s Set) Empty() bool { return len(s.entries) == 0 }
 
-// Count returns how many transactions the set has; saturated at the largest uint64.
+// Count returns the number of transactions, saturating at the largest uint64.
 func (s Set) Count() uint64 {
 	var n uint64
-	for _, l := range s.lines {
+	for _, l := range s.entries {
 		for _, iv := range l.intervals {
 			if d := uint64(iv.Last-iv.First) + 1; n+d >= n {
 				n += d
@@ -63,43 +62,43 @@ func (s Set) Count() uint64 {
 	return n
 }
 
-// SIDs returns the set's lines in canonical order.
+// SIDs returns the set's SIDs in canonical order.
 func (s Set) SIDs() []SID {
-	out := make([]SID, len(s.lines))
-	for i, l := range s.lines {
+	out := make([]SID, len(s.entries))
+	for i, l := range s.entries {
 		out[i] = l.sid
 	}
 	return out
 }
 
-// Intervals returns the transactions of one line, in order; nil if it has none.
+// Intervals returns the sorted intervals of sid, or nil if it is not in the set.
 func (s Set) Intervals(sid SID) []Interval {
 	if i, ok := s.find(sid); ok {
-		return slices.Clone(s.lines[i].intervals)
+		return slices.Clone(s.entries[i].intervals)
 	}
 	return nil
 }
 
-// Last returns the largest number of a line, or 0 if it has none.
+// Last returns the largest transaction number of sid, or 0 if it is not in the set.
 func (s Set) Last(sid SID) int64 {
 	if i, ok := s.find(sid); ok {
-		ivs := s.lines[i].intervals
+		ivs := s.entries[i].intervals
 		return ivs[len(ivs)-1].Last
 	}
 	return 0
 }
 
 func (s Set) find(sid SID) (int, bool) {
-	return slices.BinarySearchFunc(s.lines, sid, func(l line, sid SID) int { return compareSIDs(l.sid, sid) })
+	return slices.BinarySearchFunc(s.entries, sid, func(l sidEntry, sid SID) int { return compareSIDs(l.sid, sid) })
 }
 
-// Has says whether one transaction is in the set.
+// Has reports whether the set contains the given GTID.
 func (s Set) Has(sid SID, number int64) bool {
 	i, ok := s.find(sid)
 	if !ok {
 		return false
 	}
-	_, in := slices.BinarySearchFunc(s.lines[i].intervals, number, func(iv Interval, n int64) int {
+	_, in := slices.BinarySearchFunc(s.entries[i].intervals, number, func(iv Interval, n int64) int {
 		if n < iv.First {
 			return 1
 		}
@@ -111,24 +110,24 @@ func (s Set) Has(sid SID, number int64) bool {
 	return in
 }
 
-// Equal says whether both have the same transactions.
+// Equal reports whether s and t contain the same transactions.
 func (s Set) Equal(t Set) bool {
-	return slices.EqualFunc(s.lines, t.lines, func(a, b line) bool {
+	return slices.EqualFunc(s.entries, t.entries, func(a, b sidEntry) bool {
 		return a.sid == b.sid && slices.Equal(a.intervals, b.intervals)
 	})
 }
 
-// Contains says whether all transactions of t are in s.
+// Contains reports whether all transactions of t are in s.
 func (s Set) Contains(t Set) bool {
-	if len(t.lines) > len(s.lines) {
+	if len(t.entries) > len(s.entries) {
 		return false
 	}
 	i := 0
-	for _, tl := range t.lines {
-		for i < len(s.lines) && compareSIDs(s.lines[i].sid, tl.sid) < 0 {
+	for _, tl := range t.entries {
+		for i < len(s.entries) && compareSIDs(s.entries[i].sid, tl.sid) < 0 {
 			i++
 		}
-		if i == len(s.lines) || s.lines[i].sid != tl.sid || !covers(s.lines[i].intervals, tl.intervals) {
+		if i == len(s.entries) || s.entries[i].sid != tl.sid || !covers(s.entries[i].intervals, tl.intervals) {
 			return false
 		}
 	}
@@ -148,7 +147,7 @@ func covers(a, b []Interval) bool {
 	return true
 }
 
-// Compare says how s stands to t; it is never Unknown.
+// Compare returns the order of s relative to t. It never returns Unknown.
 func (s Set) Compare(t Set) Order {
 	has, lacks := s.Contains(t), t.Contains(s)
 	switch {
@@ -170,15 +169,15 @@ func (s Set) Union(t Set) Set {
 	if t.Empty() {
 		return s
 	}
-	out := make([]line, 0, max(len(s.lines), len(t.lines)))
+	out := make([]sidEntry, 0, max(len(s.entries), len(t.entries)))
 	s.pair(t, func(sid SID, a, b []Interval) {
 		switch {
 		case len(b) == 0:
-			out = append(out, line{sid, a})
+			out = append(out, sidEntry{sid, a})
 		case len(a) == 0:
-			out = append(out, line{sid, b})
+			out = append(out, sidEntry{sid, b})
 		default:
-			out = append(out, line{sid, unite(a, b)})
+			out = append(out, sidEntry{sid, mergeIntervals(a, b)})
 		}
 	})
 	return Set{out}
@@ -186,10 +185,10 @@ func (s Set) Union(t Set) Set {
 
 // Subtract returns the transactions of s that are not in t.
 func (s Set) Subtract(t Set) Set {
-	var out []line
+	var out []sidEntry
 	s.pair(t, func(sid SID, a, b []Interval) {
 		if rest := subtract(a, b); len(rest) > 0 {
-			out = append(out, line{sid, rest})
+			out = append(out, sidEntry{sid, rest})
 		}
 	})
 	return Set{out}
@@ -198,11 +197,11 @@ func (s Set) Subtract(t Set) Set {
 // Intersect returns the transactions that are in both.
 func (s Set) Intersect(t Set) Set { return s.Subtract(s.Subtract(t)) }
 
-// Through returns the transactions up to the last of each line, those that are not in s too.
-func (s Set) Through() Set {
-	out := make([]line, len(s.lines))
-	for i, l := range s.lines {
-		out[i] = line{l.sid, []Interval{{1, l.intervals[len(l.intervals)-1].Last}}}
+// FillGaps returns a set with every transaction from 1 to the last one of each SID in s.
+func (s Set) FillGaps() Set {
+	out := make([]sidEntry, len(s.entries))
+	for i, l := range s.entries {
+		out[i] = sidEntry{l.sid, []Interval{{1, l.intervals[len(l.intervals)-1].Last}}}
 	}
 	return Set{out}
 }
@@ -212,39 +211,39 @@ func (s Set) Add(sid SID, number int64) Set {
 	if number < 1 || number > MaxNumber {
 		return s
 	}
-	return s.Union(Set{[]line{{sid, []Interval{{number, number}}}}})
+	return s.Union(Set{[]sidEntry{{sid, []Interval{{number, number}}}}})
 }
 
-// pair calls f for each line of either set, in order, with the intervals of both (nil if a set lacks the line).
+// pair calls f for each SID of either set, in order, with the intervals from both. An argument is nil if its set lacks the SID.
 func (s Set) pair(t Set, f func(sid SID, a, b []Interval)) {
 	i, j := 0, 0
-	for i < len(s.lines) || j < len(t.lines) {
+	for i < len(s.entries) || j < len(t.entries) {
 		c := 0
 		switch {
-		case i == len(s.lines):
+		case i == len(s.entries):
 			c = 1
-		case j == len(t.lines):
+		case j == len(t.entries):
 			c = -1
 		default:
-			c = compareSIDs(s.lines[i].sid, t.lines[j].sid)
+			c = compareSIDs(s.entries[i].sid, t.entries[j].sid)
 		}
 		switch {
 		case c < 0:
-			f(s.lines[i].sid, s.lines[i].intervals, nil)
+			f(s.entries[i].sid, s.entries[i].intervals, nil)
 			i++
 		case c > 0:
-			f(t.lines[j].sid, nil, t.lines[j].intervals)
+			f(t.entries[j].sid, nil, t.entries[j].intervals)
 			j++
 		default:
-			f(s.lines[i].sid, s.lines[i].intervals, t.lines[j].intervals)
+			f(s.entries[i].sid, s.entries[i].intervals, t.entries[j].intervals)
 			i++
 			j++
 		}
 	}
 }
 
-// unite merges two canonical lists.
-func unite(a, b []Interval) []Interval {
+// mergeIntervals merges two canonical interval lists.
+func mergeIntervals(a, b []Interval) []Interval {
 	out := make([]Interval, 0, len(a)+len(b))
 	for len(a) > 0 || len(b) > 0 {
 		if len(b) == 0 || len(a) > 0 && a[0].First <= b[0].First {
@@ -258,7 +257,7 @@ func unite(a, b []Interval) []Interval {
 	return out
 }
 
-// extend appends an interval that begins no earlier than the last one, joining what overlaps or touches.
+// extend appends iv, merging it into the last interval if they overlap or are adjacent. iv must not start before the last interval.
 func extend(list []Interval, iv Interval) []Interval {
 	if n := len(list); n > 0 && iv.First <= list[n-1].Last+1 {
 		list[n-1].Last = max(list[n-1].Last, iv.Last)
@@ -289,16 +288,16 @@ func subtract(a, b []Interval) []Interval {
 	return out
 }
 
-// String is the canonical text: lines separated by a comma, the tags of one UUID behind its untagged intervals.
+// String returns the canonical text. UUIDs are separated by commas, and the tags of a UUID follow its untagged intervals.
 func (s Set) String() string { return string(s.AppendText(nil)) }
 
 // AppendText appends the canonical text to dst.
 func (s Set) AppendText(dst []byte) []byte {
-	for i, l := range s.lines {
+	for i, l := range s.entries {
 		switch {
 		case i == 0:
 			dst = appendUUID(dst, l.sid.UUID)
-		case l.sid.UUID != s.lines[i-1].sid.UUID:
+		case l.sid.UUID != s.entries[i-1].sid.UUID:
 			dst = appendUUID(append(dst, ','), l.sid.UUID)
 		}
 		if l.sid.Tag != "" {
@@ -325,11 +324,11 @@ func appendUUID(dst []byte, u [16]byte) []byte {
 	return dst
 }
 
-// canonical sorts lines and intervals of any order, joins what belongs together and drops what is empty.
-func canonical(lines []line) Set {
-	slices.SortStableFunc(lines, func(a, b line) int { return compareSIDs(a.sid, b.sid) })
-	out := lines[:0]
-	for _, l := range lines {
+// canonical builds a Set from unordered entries. It sorts and merges them and drops empty ones.
+func canonical(entries []sidEntry) Set {
+	slices.SortStableFunc(entries, func(a, b sidEntry) int { return compareSIDs(a.sid, b.sid) })
+	out := entries[:0]
+	for _, l := range entries {
 		if n := len(out); n > 0 && out[n-1].sid == l.sid {
 			out[n-1].intervals = append(out[n-1].intervals, l.intervals...)
 			continue
@@ -347,7 +346,7 @@ func canonical(lines []line) Set {
 			joined = extend(joined, iv)
 		}
 		if len(joined) > 0 {
-			kept = append(kept, line{l.sid, joined})
+			kept = append(kept, sidEntry{l.sid, joined})
 		}
 	}
 	if len(kept) == 0 {
@@ -356,8 +355,8 @@ func canonical(lines []line) Set {
 	return Set{kept}
 }
 
-// Of says whether these are transactions of the server with a UUID, as server_uuid writes it, whatever their tag.
-func (s SID) Of(uuid string) bool {
+// HasUUID reports whether s belongs to the server with the given server_uuid, ignoring the tag.
+func (s SID) HasUUID(uuid string) bool {
 	own, _, _ := strings.Cut(s.String(), ":")
 	return strings.EqualFold(own, uuid)
 }

@@ -5,27 +5,25 @@ import (
 	"fmt"
 )
 
-// The binary form is that of COM_BINLOG_DUMP_GTID and of the PREVIOUS_GTIDS event: a count of lines, and for each the
-// UUID, a count of intervals, and each interval's start and end + 1; all integers 8 bytes, little-endian. With tags (MySQL
-// 8.3 and later) the count's first and last byte are 1 with the count in the six bytes between, and behind each UUID
-// stands the tag: twice its length in one byte, then its text.
+// COM_BINLOG_DUMP_GTID and the PREVIOUS_GTIDS event use this binary form. It starts with the number of SIDs. Each SID has a UUID, an interval count, and the start and exclusive end of each interval. All integers are 8 bytes, little-endian.
+//
+// In the tagged form (MySQL 8.3 and later), the SID count takes the middle six bytes, and the first and last byte are 1. Each UUID is followed by one byte with twice the tag's length, and then the tag.
 
 // taggedMark is the first and the last byte of the count in the tagged form.
 const taggedMark = 1
 
-// AppendBinary appends the binary form to dst; the tagged form only if the set has a tag, so that older servers
-// understand all sets that they can have.
+// AppendBinary appends the binary form to dst. For compatibility with older servers, it uses the tagged form only if the set has a tag.
 func (s Set) AppendBinary(dst []byte) []byte {
 	tagged := false
-	for _, l := range s.lines {
+	for _, l := range s.entries {
 		tagged = tagged || l.sid.Tag != ""
 	}
-	count := uint64(len(s.lines))
+	count := uint64(len(s.entries))
 	if tagged {
 		count = count<<8 | taggedMark | taggedMark<<56
 	}
 	dst = binary.LittleEndian.AppendUint64(dst, count)
-	for _, l := range s.lines {
+	for _, l := range s.entries {
 		dst = append(dst, l.sid.UUID[:]...)
 		if tagged {
 			dst = append(append(dst, byte(len(l.sid.Tag)<<1)), l.sid.Tag...)
@@ -39,7 +37,7 @@ func (s Set) AppendBinary(dst []byte) []byte {
 	return dst
 }
 
-// ParseBinary reads a set in binary form; all of data must belong to it. Memory is bounded by the length of data.
+// ParseBinary parses a set in binary form and rejects trailing bytes. Memory use is proportional to len(data).
 func ParseBinary(data []byte) (Set, error) {
 	r := binaryReader{in: data}
 	count := r.uint64()
@@ -47,9 +45,9 @@ func ParseBinary(data []byte) (Set, error) {
 	if tagged {
 		count = count << 8 >> 16
 	}
-	var lines []line
+	var entries []sidEntry
 	for i := uint64(0); i < count && !r.bad; i++ {
-		var l line
+		var l sidEntry
 		copy(l.sid.UUID[:], r.take(16))
 		if tagged {
 			l.sid.Tag = r.tag()
@@ -68,15 +66,15 @@ func ParseBinary(data []byte) (Set, error) {
 			}
 			l.intervals = append(l.intervals, Interval{int64(first), int64(end - 1)})
 		}
-		lines = append(lines, l)
+		entries = append(entries, l)
 	}
 	if r.bad || len(r.in) > 0 {
 		return Set{}, fmt.Errorf("parse binary gtid set of %d bytes: %w", len(data), ErrSyntax)
 	}
-	return canonical(lines), nil
+	return canonical(entries), nil
 }
 
-// binaryReader takes values from the front of in; once bad, all it returns is zero.
+// binaryReader consumes values from the front of in. Once bad is set, all reads return zero.
 type binaryReader struct {
 	in  []byte
 	bad bool

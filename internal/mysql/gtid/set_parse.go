@@ -2,16 +2,15 @@ package gtid
 
 import "fmt"
 
-// ParseSet reads a MySQL set as the server does: UUIDs with or without hyphens or braces, tags, intervals in any order,
-// white space between the parts, empty parts. An interval whose end is before its start is empty.
+// ParseSet parses a MySQL GTID set as leniently as the server does. It accepts UUIDs with or without hyphens or braces, tags, unordered intervals, white space and empty elements. An interval that ends before it starts is empty.
 func ParseSet(text string) (Set, error) {
 	if len(text) > MaxText {
 		return Set{}, fmt.Errorf("parse gtid set: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)
 	}
 	p := setParser{in: text}
-	var lines []line
+	var entries []sidEntry
 	for {
-		p.space()
+		p.skipSpace()
 		if p.done() {
 			break
 		}
@@ -19,26 +18,26 @@ func ParseSet(text string) (Set, error) {
 			continue
 		}
 		var ok bool
-		if lines, ok = p.server(lines); !ok {
-			return Set{}, fmt.Errorf("parse gtid set: %s at byte %d of %q: %w", p.what, p.at, clip(text), ErrSyntax)
+		if entries, ok = p.server(entries); !ok {
+			return Set{}, fmt.Errorf("parse gtid set: %s at byte %d of %q: %w", p.errMsg, p.pos, clip(text), ErrSyntax)
 		}
 	}
-	return canonical(lines), nil
+	return canonical(entries), nil
 }
 
 type setParser struct {
-	in   string
-	at   int
-	what string // what was wrong, if something was
+	in     string
+	pos    int
+	errMsg string // describes the syntax error, if any
 }
 
-func (p *setParser) done() bool { return p.at >= len(p.in) }
+func (p *setParser) done() bool { return p.pos >= len(p.in) }
 
-func (p *setParser) space() {
-	for p.at < len(p.in) {
-		switch p.in[p.at] {
+func (p *setParser) skipSpace() {
+	for p.pos < len(p.in) {
+		switch p.in[p.pos] {
 		case ' ', '\t', '\n', '\r', '\v', '\f':
-			p.at++
+			p.pos++
 		default:
 			return
 		}
@@ -46,70 +45,70 @@ func (p *setParser) space() {
 }
 
 func (p *setParser) take(c byte) bool {
-	if p.at < len(p.in) && p.in[p.at] == c {
-		p.at++
+	if p.pos < len(p.in) && p.in[p.pos] == c {
+		p.pos++
 		return true
 	}
 	return false
 }
 
-func (p *setParser) fail(what string) bool {
-	p.what = what
+func (p *setParser) fail(msg string) bool {
+	p.errMsg = msg
 	return false
 }
 
-// server reads a UUID and what belongs to it, up to a comma or the end.
-func (p *setParser) server(lines []line) ([]line, bool) {
+// server parses a UUID with its tags and intervals, up to a comma or the end of input.
+func (p *setParser) server(entries []sidEntry) ([]sidEntry, bool) {
 	sid := SID{}
 	if !p.uuid(&sid.UUID) {
-		return lines, p.fail("expected a UUID")
+		return entries, p.fail("expected a UUID")
 	}
 	cur := -1
 	for {
-		p.space()
+		p.skipSpace()
 		if !p.take(':') {
 			break
 		}
-		p.space()
+		p.skipSpace()
 		if tag, ok := p.tag(); ok {
 			sid.Tag, cur = tag, -1
 			continue
 		}
 		iv, ok := p.interval()
 		if !ok {
-			return lines, false
+			return entries, false
 		}
 		if iv.Last < iv.First {
 			continue
 		}
 		if cur < 0 {
-			cur = len(lines)
-			lines = append(lines, line{sid: sid})
+			cur = len(entries)
+			entries = append(entries, sidEntry{sid: sid})
 		}
-		lines[cur].intervals = append(lines[cur].intervals, iv)
+		entries[cur].intervals = append(entries[cur].intervals, iv)
 	}
 	if !p.done() && !p.take(',') {
-		return lines, p.fail("expected a comma")
+		return entries, p.fail("expected a comma")
 	}
-	return lines, true
+	return entries, true
 }
 
 func (p *setParser) uuid(out *[16]byte) bool {
 	brace := p.take('{')
-	hyphens := len(p.in) > p.at+8 && p.in[p.at+8] == '-'
+	hyphens := len(p.in) > p.pos+8 && p.in[p.pos+8] == '-'
 	for i := range out {
 		if hyphens && (i == 4 || i == 6 || i == 8 || i == 10) && !p.take('-') {
 			return false
 		}
-		if p.at+2 > len(p.in) {
+		if p.pos+2 > len(p.in) {
 			return false
 		}
-		hi, lo := unhex(p.in[p.at]), unhex(p.in[p.at+1])
+		hi, lo := unhex(p.in[p.pos]), unhex(p.in[p.pos+1])
 		if hi > 15 || lo > 15 {
 			return false
 		}
 		out[i] = hi<<4 | lo
-		p.at += 2
+		p.pos += 2
 	}
 	return !brace || p.take('}')
 }
@@ -129,22 +128,22 @@ func unhex(c byte) byte {
 // maxTag is the longest tag, in bytes.
 const maxTag = 32
 
-// tag reads a tag, in lower case; if there is none or it is too long, it takes nothing.
+// tag parses a tag and lowercases it. It consumes nothing if the tag is missing or too long.
 func (p *setParser) tag() (string, bool) {
-	end := p.at
-	for end < len(p.in) && tagByte(p.in[end], end == p.at) {
+	end := p.pos
+	for end < len(p.in) && tagByte(p.in[end], end == p.pos) {
 		end++
 	}
-	if end == p.at || end-p.at > maxTag {
+	if end == p.pos || end-p.pos > maxTag {
 		return "", false
 	}
-	raw := []byte(p.in[p.at:end])
+	raw := []byte(p.in[p.pos:end])
 	for i, c := range raw {
 		if 'A' <= c && c <= 'Z' {
 			raw[i] = c + 'a' - 'A'
 		}
 	}
-	p.at = end
+	p.pos = end
 	return string(raw), true
 }
 
@@ -157,30 +156,30 @@ func (p *setParser) interval() (iv Interval, ok bool) {
 		return iv, false
 	}
 	if iv.First == 0 {
-		return iv, p.fail("a number is zero")
+		return iv, p.fail("transaction number is zero")
 	}
 	iv.Last = iv.First
-	p.space()
+	p.skipSpace()
 	if !p.take('-') {
 		return iv, true
 	}
-	p.space()
+	p.skipSpace()
 	iv.Last, ok = p.number()
 	return iv, ok
 }
 
 func (p *setParser) number() (int64, bool) {
-	start := p.at
+	start := p.pos
 	var n int64
-	for p.at < len(p.in) && '0' <= p.in[p.at] && p.in[p.at] <= '9' {
-		d := int64(p.in[p.at] - '0')
+	for p.pos < len(p.in) && '0' <= p.in[p.pos] && p.in[p.pos] <= '9' {
+		d := int64(p.in[p.pos] - '0')
 		if n > (MaxNumber-d)/10 {
-			return 0, p.fail("a number is out of range")
+			return 0, p.fail("transaction number is out of range")
 		}
 		n = n*10 + d
-		p.at++
+		p.pos++
 	}
-	if p.at == start {
+	if p.pos == start {
 		return 0, p.fail("expected a number")
 	}
 	return n, true

@@ -27,7 +27,7 @@ func mustSet(t testing.TB, text string) Set {
 	return s
 }
 
-// The texts and results are what MySQL 9.7 answers to GTID_SUBTRACT(text, ”).
+// The expected results are from GTID_SUBTRACT(text, "") on MySQL 9.7.
 func TestParseSet(t *testing.T) {
 	for _, c := range []struct{ in, want string }{
 		{"", ""},
@@ -68,7 +68,7 @@ func TestParseSet(t *testing.T) {
 	}
 }
 
-// naive is a set as a map of single transactions.
+// naive is a reference implementation that stores each transaction separately.
 type naive map[SID]map[int64]bool
 
 func (n naive) set(t *rapid.T) Set {
@@ -131,12 +131,12 @@ func drawNaive(t *rapid.T, label string) naive {
 }
 
 func checkCanonical(t *rapid.T, s Set) {
-	if !slices.IsSortedFunc(s.lines, func(a, b line) int { return compareSIDs(a.sid, b.sid) }) {
-		t.Fatalf("lines out of order: %v", s)
+	if !slices.IsSortedFunc(s.entries, func(a, b sidEntry) int { return compareSIDs(a.sid, b.sid) }) {
+		t.Fatalf("SIDs out of order: %v", s)
 	}
-	for _, l := range s.lines {
+	for _, l := range s.entries {
 		if len(l.intervals) == 0 {
-			t.Fatalf("line without intervals: %v", s)
+			t.Fatalf("SID without intervals: %v", s)
 		}
 		last := int64(-1)
 		for _, iv := range l.intervals {
@@ -166,17 +166,17 @@ func TestSetAgainstNaive(t *testing.T) {
 				union[s][n] = true
 			}
 		}
-		through := naive{}
+		filled := naive{}
 		for s := range na {
-			through[s] = map[int64]bool{}
+			filled[s] = map[int64]bool{}
 			for n := range a.Last(s) {
-				through[s][n+1] = true
+				filled[s][n+1] = true
 			}
 		}
 		for what, c := range map[string]struct {
 			got  Set
 			want naive
-		}{"parse": {a, na}, "through": {a.Through(), through}, "subtract": {a.Subtract(b), sub}, "intersect": {a.Intersect(b), both}, "union": {a.Union(b), union}} {
+		}{"parse": {a, na}, "fill gaps": {a.FillGaps(), filled}, "subtract": {a.Subtract(b), sub}, "intersect": {a.Intersect(b), both}, "union": {a.Union(b), union}} {
 			checkCanonical(t, c.got)
 			if !naiveOf(c.got).equal(c.want) {
 				t.Fatalf("%s of %v and %v = %v", what, a, b, c.got)
@@ -204,7 +204,7 @@ func TestSetAgainstNaive(t *testing.T) {
 	})
 }
 
-// checkSingles compares all that concerns one transaction, and both encodings.
+// checkSingles checks the single-transaction operations and the round trip through both encodings.
 func checkSingles(t *rapid.T, a Set, na naive) {
 	total := uint64(0)
 	for sid, nums := range na {
@@ -299,7 +299,7 @@ func FuzzParseBinary(f *testing.F) {
 	})
 }
 
-// bigSet is a set of about 100 KB of text, as of a cluster with many former servers and holes.
+// bigSet returns a GTID set of about 100 KB, as in a cluster with many former servers and GTID gaps.
 func bigSet(step int64) string {
 	var b strings.Builder
 	for i := range 400 {

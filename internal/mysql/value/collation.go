@@ -9,27 +9,27 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// Collation is a collation of one family or of both.
+// Collation describes a collation of MySQL, MariaDB or both.
 type Collation struct {
 	ID      uint16
 	Name    string
 	Charset string
-	// PadSpace says that trailing spaces do not count in comparisons.
+	// PadSpace is true if comparisons ignore trailing spaces.
 	PadSpace bool
-	// InMySQL and InMariaDB say which family has it under this number.
+	// InMySQL and InMariaDB indicate which flavors have the collation under this ID.
 	InMySQL, InMariaDB bool
 }
 
 // BinaryID is the collation of byte strings, numbers and dates.
 const BinaryID = 63
 
-// Binary says that strings compare by their code points or bytes.
+// Binary reports whether strings compare by code point or by byte.
 func (c *Collation) Binary() bool {
 	return c.Name == "binary" || strings.HasSuffix(c.Name, "_bin") || strings.HasSuffix(c.Name, "_nopad_bin")
 }
 
-// in says whether a family has the collation; NoFamily means any.
-func (c *Collation) in(f gtid.Family) bool {
+// existsIn reports whether flavor f has the collation. The zero flavor matches every collation.
+func (c *Collation) existsIn(f gtid.Flavor) bool {
 	switch f {
 	case gtid.MySQL:
 		return c.InMySQL
@@ -39,13 +39,12 @@ func (c *Collation) in(f gtid.Family) bool {
 	return true
 }
 
-// collationText has a line for each collation of MySQL 9.7 and MariaDB 10.11, by number: number, name, and letters: m in
-// MySQL, a in MariaDB, n NO PAD. The name begins with the character set's.
+// collationText has one line for each collation of MySQL 9.7 and MariaDB 10.11, sorted by ID. A line contains the ID, the name and flags: m (in MySQL), a (in MariaDB) and n (NO PAD). The name starts with the character set name.
 //
 //go:embed collations.txt
 var collationText string
 
-// collations is all of them by number, made once and never changed.
+// collations lists all collations, sorted by ID. It is never modified after initialization.
 var collations = func() []Collation {
 	out := make([]Collation, 0, 1300)
 	for line := range strings.Lines(collationText) {
@@ -64,12 +63,11 @@ var collations = func() []Collation {
 	return out
 }()
 
-// CollationByID finds a collation by its number in a family; with NoFamily in either, MySQL's name first. The caller must
-// not change it.
-func CollationByID(f gtid.Family, id uint16) (*Collation, bool) {
+// CollationByID returns the collation with the given ID in flavor f. With the zero flavor it searches both and prefers MySQL's name. The caller must not modify the result.
+func CollationByID(f gtid.Flavor, id uint16) (*Collation, bool) {
 	i, ok := slices.BinarySearchFunc(collations, id, func(c Collation, id uint16) int { return int(c.ID) - int(id) })
 	for ; ok && i < len(collations) && collations[i].ID == id; i++ {
-		if collations[i].in(f) {
+		if collations[i].existsIn(f) {
 			return &collations[i], true
 		}
 	}

@@ -6,9 +6,7 @@ import (
 	"strconv"
 )
 
-// Compare orders two values of one column, in the text protocol's form, as ORDER BY of the server does; nil is NULL and
-// comes first. It returns a negative number, zero or a positive one. For kinds that are not Comparable it orders by
-// bytes, which groups equal bytes and is not the server's order. Text that is no value of the type compares by bytes.
+// Compare orders two text protocol values of one column as the server's ORDER BY does, and returns a negative number, zero or a positive number. A nil value is NULL and sorts first. Kinds that are not Comparable are ordered bytewise, which groups identical values but differs from the server's order. Text that is invalid for the type is also compared bytewise.
 func Compare(a, b []byte, t *Type) int {
 	if a == nil || b == nil {
 		switch {
@@ -35,7 +33,7 @@ func Compare(a, b []byte, t *Type) int {
 			return cmp.Compare(x, y)
 		}
 	case KindDate, KindDateTime:
-		return compareMoments(a, b)
+		return compareDateTimes(a, b)
 	case KindBit:
 		return compareMagnitudes(bytes.TrimLeft(a, "\x00"), bytes.TrimLeft(b, "\x00"))
 	}
@@ -50,8 +48,7 @@ func compareMagnitudes(a, b []byte) int {
 	return bytes.Compare(a, b)
 }
 
-// CompareNumbers compares two decimal numbers (-12, 3.50, .5, +7) exactly, of any length. Text that is no number compares by
-// bytes.
+// CompareNumbers compares two decimal numbers of any length (-12, 3.50, .5, +7) exactly. Non-numeric text is compared bytewise.
 func CompareNumbers(a, b []byte) int {
 	x, ok1 := splitNumber(a)
 	y, ok2 := splitNumber(b)
@@ -74,7 +71,7 @@ func CompareNumbers(a, b []byte) int {
 	return c
 }
 
-// number is a decimal number in parts: digits before the point without leading zeros, behind it without trailing zeros.
+// number is a decimal number split into integer digits without leading zeros and fractional digits without trailing zeros.
 type number struct {
 	neg         bool // false for zero
 	whole, frac []byte
@@ -107,23 +104,23 @@ func splitNumber(s []byte) (n number, ok bool) {
 	return n, true
 }
 
-// compareMoments compares dates and datetimes, 2026-01-31 or 2026-01-31 12:00:00.5: what is missing behind counts as zero.
-func compareMoments(a, b []byte) int {
+// compareDateTimes compares dates and datetimes, such as 2026-01-31 and 2026-01-31 12:00:00.5. Missing trailing components count as zero.
+func compareDateTimes(a, b []byte) int {
 	n := min(len(a), len(b))
 	if c := bytes.Compare(a[:n], b[:n]); c != 0 {
 		return c
 	}
 	switch {
-	case hasDigit(a[n:]):
+	case hasNonzeroDigit(a[n:]):
 		return 1
-	case hasDigit(b[n:]):
+	case hasNonzeroDigit(b[n:]):
 		return -1
 	}
 	return 0
 }
 
-// hasDigit says whether there is a digit other than zero.
-func hasDigit(s []byte) bool {
+// hasNonzeroDigit reports whether s contains a digit other than zero.
+func hasNonzeroDigit(s []byte) bool {
 	for _, c := range s {
 		if c >= '1' && c <= '9' {
 			return true

@@ -6,13 +6,10 @@ import (
 	"strconv"
 )
 
-// notFixed is the smallest number of decimals that means: as many as the value needs (MySQL announces 31, MariaDB 39).
+// notFixed is the lowest decimals value that denotes a variable number of fractional digits. MySQL sends 31 and MariaDB sends 39.
 const notFixed = 31
 
-// AppendDouble appends a double as the servers print it: the shortest digits that give the value again; with an
-// exponent, without a plus sign, when the value is 1e15 or larger and whole, or smaller than 1e-15. With fewer
-// than 31 decimals the number has exactly that many digits behind the point. For very small numbers the servers print
-// now and then a last digit that differs by one and gives the same double.
+// AppendDouble appends a double in the server's format, using the fewest digits that round-trip. It uses an exponent, without a plus sign, for integers of at least 1e15 and for values below 1e-15. If decimals is less than 31, it writes exactly that many fractional digits. For very small numbers the server's last digit occasionally differs by one, but both forms parse to the same double.
 func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	if math.IsNaN(v) || math.IsInf(v, 0) {
 		return append(dst, "NULL"...)
@@ -20,7 +17,7 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	if decimals < notFixed {
 		return strconv.AppendFloat(dst, v, 'f', decimals, 64)
 	}
-	if a := math.Abs(v); a >= 1e-14 && a < 1e15 { // most of them
+	if a := math.Abs(v); a >= 1e-14 && a < 1e15 { // the common case
 		return strconv.AppendFloat(dst, v, 'f', -1, 64)
 	}
 	var buf [32]byte
@@ -32,7 +29,7 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	}
 	digits := len(bytes.TrimLeft(mant, "-"))
 	if digits > 1 {
-		digits-- // the point
+		digits-- // exclude the decimal point
 	}
 	point := exp + 1 // digits before the point
 	if point > -15 && (point <= 15 || digits > point) {
@@ -42,7 +39,7 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	return strconv.AppendInt(dst, int64(exp), 10)
 }
 
-// AppendFloat is AppendDouble for single precision, of which the servers print six digits.
+// AppendFloat is like AppendDouble for single precision, which the server prints with six significant digits.
 func AppendFloat(dst []byte, v float32, decimals int) []byte {
 	if decimals < notFixed || v != v || math.IsInf(float64(v), 0) {
 		return AppendDouble(dst, float64(v), decimals)

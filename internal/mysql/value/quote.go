@@ -1,14 +1,9 @@
-// Package value knows MySQL's values: types, literals and quoting, exact numbers, the order of numbers and times, how
-// doubles are printed, character sets and collations of both families.
+// Package value implements MySQL and MariaDB values: types, literals and quoting, exact arithmetic, ordering of numbers and times, floating-point formatting, character sets and collations.
 //
-// It does not read packets (mysql/wire does), does not parse SQL, and has no collation weights: strings are ordered by the
-// servers' own weight strings or bytewise.
+// The package has no collation weights. Callers order strings bytewise or by weight strings obtained from the server.
 package value
 
-// AppendString appends s as a string literal in single quotes. With noBackslash (sql_mode NO_BACKSLASH_ESCAPES) only
-// the quote is doubled; otherwise what MySQL's escapes know is escaped. Bytes are taken as they are, so s must be valid in
-// the connection's character set, and that must not be one whose characters contain the byte of a backslash or quote (sjis, gbk,
-// big5, gb18030).
+// AppendString appends s as a single-quoted string literal. With noBackslash (sql_mode NO_BACKSLASH_ESCAPES) it only doubles quotes; otherwise it also uses MySQL's backslash escapes. Bytes are not converted, so s must be valid in the connection's character set. Do not use it with character sets whose multibyte characters can contain a backslash or quote byte (sjis, gbk, big5, gb18030).
 func AppendString[T string | []byte](dst []byte, s T, noBackslash bool) []byte {
 	dst = append(dst, '\'')
 	start := 0
@@ -46,7 +41,7 @@ func AppendString[T string | []byte](dst []byte, s T, noBackslash bool) []byte {
 	return append(dst, '\'')
 }
 
-// AppendBytes appends b as a binary literal, x'0a1b': right in every sql_mode and character set.
+// AppendBytes appends b as a hexadecimal literal such as x'0a1b', which is valid in every sql_mode and character set.
 func AppendBytes(dst []byte, b []byte) []byte {
 	const digits = "0123456789abcdef"
 	dst = append(dst, 'x', '\'')
@@ -56,7 +51,7 @@ func AppendBytes(dst []byte, b []byte) []byte {
 	return append(dst, '\'')
 }
 
-// AppendBinary appends b as a binary literal that is hardly longer than b, for sessions in utf8mb4 with an empty sql_mode.
+// AppendBinary appends b as a compact binary literal, only slightly longer than b. The session must use utf8mb4 and an empty sql_mode.
 func AppendBinary(dst, b []byte) []byte {
 	const short = 32
 	if len(b) <= short {

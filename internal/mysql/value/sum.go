@@ -8,31 +8,30 @@ import (
 	"strings"
 )
 
-// ErrNotNumber is in the chain of errors about text that is no number.
+// ErrNotNumber is wrapped by errors about non-numeric text.
 var ErrNotNumber = errors.New("not a number")
 
-// ErrTooLarge says that a sum has more digits than MySQL's DECIMAL can have.
+// ErrTooLarge indicates that a sum exceeds the maximum precision of DECIMAL.
 var ErrTooLarge = errors.New("more than 65 digits")
 
 const (
-	maxDigits = 65 // of a DECIMAL
-	maxScale  = 38 // of them behind the point, on MariaDB; MySQL has 30
-	// maxNumberText bounds the text of one number; DECIMAL needs 67 bytes, a server sends no more.
+	maxDigits = 65 // maximum DECIMAL precision
+	maxScale  = 38 // on MariaDB; MySQL allows 30
+	// maxNumberText limits the length of one number's text. A server sends at most 67 bytes for a DECIMAL.
 	maxNumberText = 128
 )
 
-// Sum adds numbers as SUM does: integers and decimals exactly, to the largest scale seen; floats in double precision, in the
-// order in which they come. The zero value is an empty exact sum. Not for concurrent use.
+// Sum adds numbers as SUM does. Integers and decimals are added exactly, at the largest scale seen. Floats are added in double precision, in input order. The zero value is an empty exact sum. A Sum is not safe for concurrent use.
 type Sum struct {
-	approx bool
-	rows   bool    // something was added
-	small  int64   // scaled by 10^scale; is to be added to total
-	total  big.Int // scaled by 10^scale
-	scale  int
-	double float64
+	approx   bool
+	nonEmpty bool    // at least one number was added
+	small    int64   // scaled by 10^scale; not yet added to total
+	total    big.Int // scaled by 10^scale
+	scale    int
+	double   float64
 }
 
-// NewSum makes an empty sum for partial sums of the column type: exact, but for FLOAT and DOUBLE.
+// NewSum creates an empty Sum for partial sums of type t. It is exact unless t is FLOAT or DOUBLE.
 func NewSum(t *Type) *Sum {
 	k := t.Kind()
 	return &Sum{approx: k == KindDouble || k == KindFloat}
@@ -49,13 +48,13 @@ func (s *Sum) Add(text []byte) error {
 			return fmt.Errorf("add %q: %w", clip(text), ErrNotNumber)
 		}
 		s.double += f
-		s.rows = true
+		s.nonEmpty = true
 		return nil
 	}
-	if n, scale, ok := parseSmall(text); ok && (scale == s.scale || !s.rows) {
+	if n, scale, ok := parseSmall(text); ok && (scale == s.scale || !s.nonEmpty) {
 		s.scale = scale
 		s.addSmall(n)
-		s.rows = true
+		s.nonEmpty = true
 		return nil
 	}
 	n, scale, err := parseDecimal(text)
@@ -71,11 +70,11 @@ func (s *Sum) Add(text []byte) error {
 		n.Mul(n, pow10(s.scale-scale))
 	}
 	s.total.Add(&s.total, n)
-	s.rows = true
+	s.nonEmpty = true
 	return nil
 }
 
-// addSmall adds without a big number as long as nothing overflows.
+// addSmall adds n using int64 arithmetic, and falls back to big.Int on overflow.
 func (s *Sum) addSmall(n int64) {
 	sum := s.small + n
 	if (sum > s.small) != (n > 0) && n != 0 {
@@ -85,7 +84,7 @@ func (s *Sum) addSmall(n int64) {
 	s.small = sum
 }
 
-// flush moves the small part into the total, as it must be before the scale changes.
+// flush moves small into total. It must be called before the scale changes.
 func (s *Sum) flush() {
 	if s.small != 0 {
 		s.total.Add(&s.total, big.NewInt(s.small))
@@ -93,10 +92,9 @@ func (s *Sum) flush() {
 	}
 }
 
-// Append appends the sum in the server's text form with decimals digits behind the point (39 and more: as many as the numbers
-// had; for doubles see AppendDouble); it reports false, and appends nothing, if no number was added: then SUM is NULL.
+// Append appends the sum in the server's text format with the given number of fractional digits. If decimals is 39 or more, it uses the scale of the inputs; for doubles, see AppendDouble. If no number was added, the sum is NULL: Append appends nothing and returns false.
 func (s *Sum) Append(dst []byte, decimals int) ([]byte, bool, error) {
-	if !s.rows {
+	if !s.nonEmpty {
 		return dst, false, nil
 	}
 	if s.approx {
@@ -110,16 +108,16 @@ func (s *Sum) Append(dst []byte, decimals int) ([]byte, bool, error) {
 	return dst, err == nil, err
 }
 
-// Avg is the average of numbers known by partial sums and counts. The zero value is empty and exact.
+// Avg computes an average from partial sums and counts. The zero value is an empty exact average.
 type Avg struct {
 	sum   Sum
 	count uint64
 }
 
-// NewAvg makes an empty average for partial sums of the column type.
+// NewAvg creates an empty Avg for partial sums of type t.
 func NewAvg(t *Type) *Avg { return &Avg{sum: *NewSum(t)} }
 
-// Add adds the SUM and the COUNT of one part.
+// Add adds a partial SUM and its COUNT.
 func (a *Avg) Add(sum []byte, count []byte) error {
 	n, err := strconv.ParseUint(string(count), 10, 64)
 	if err != nil {
@@ -129,10 +127,9 @@ func (a *Avg) Add(sum []byte, count []byte) error {
 	return a.sum.Add(sum)
 }
 
-// Append appends the average rounded half away from zero to decimals digits behind the point, as AVG is; false if it
-// is NULL.
+// Append appends the average with the given number of fractional digits, rounded half away from zero as AVG does. It returns false if the average is NULL.
 func (a *Avg) Append(dst []byte, decimals int) ([]byte, bool, error) {
-	if !a.sum.rows || a.count == 0 {
+	if !a.sum.nonEmpty || a.count == 0 {
 		return dst, false, nil
 	}
 	if a.sum.approx {
@@ -181,7 +178,7 @@ func parseSmall(text []byte) (n int64, scale int, ok bool) {
 	return n, scale, true
 }
 
-// parseDecimal reads an exact number as an integer scaled by 10^scale. Exponents are not exact numbers of SQL.
+// parseDecimal parses an exact number as an integer scaled by 10^scale. It rejects exponents, which denote approximate numbers in SQL.
 func parseDecimal(text []byte) (n *big.Int, scale int, err error) {
 	bad := func() (*big.Int, int, error) {
 		return nil, 0, fmt.Errorf("add %q: %w", clip(text), ErrNotNumber)

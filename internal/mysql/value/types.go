@@ -1,6 +1,6 @@
 package value
 
-// Kind is what a value is, as far as comparing and computing are concerned.
+// Kind classifies values for comparison and arithmetic.
 type Kind uint8
 
 // Kinds of values.
@@ -18,21 +18,21 @@ const (
 	KindBit
 	KindString
 	KindBytes
-	KindEnum // announced as a string with the ENUM flag
+	KindEnum // sent as a string with the ENUM flag
 	KindSet
 	KindJSON
 	KindGeometry
 	KindVector
 )
 
-// Type is a column's type as the protocol announces it.
+// Type is a column type as described by the protocol.
 type Type struct {
 	Code     byte // protocol type, such as 3 (LONG), 8 (LONGLONG), 246 (NEWDECIMAL), 253 (VAR_STRING)
 	Unsigned bool
 	Enum     bool
 	Set      bool
-	Decimals byte   // digits behind the point; 31 or more means not fixed
-	Charset  uint16 // collation number; of a result it is the connection's, not the column's
+	Decimals byte   // fractional digits; 31 or more means not fixed
+	Charset  uint16 // collation ID; in a result set, the connection's rather than the column's
 	Length   uint32 // in bytes
 }
 
@@ -43,7 +43,7 @@ const (
 	flagSet      = 1 << 11
 )
 
-// TypeOf makes a Type of what a column definition packet says.
+// TypeOf builds a Type from the fields of a column definition packet.
 func TypeOf(code byte, flags uint16, charset uint16, decimals byte, length uint32) Type {
 	return Type{
 		Code: code, Unsigned: flags&flagUnsigned != 0, Enum: flags&flagEnum != 0 || code == codeEnum, Set: flags&flagSet != 0 || code == codeSet,
@@ -84,7 +84,7 @@ const (
 	codeGeometry   = 255
 )
 
-// Kind says what values of the type are.
+// Kind returns the kind of the type's values.
 func (t Type) Kind() Kind {
 	switch t.Code {
 	case codeTiny, codeShort, codeLong, codeLongLong, codeInt24:
@@ -128,13 +128,12 @@ func (t Type) Kind() Kind {
 	return KindString
 }
 
-// Numeric says whether values are numbers.
+// Numeric reports whether values of this kind are numbers.
 func (k Kind) Numeric() bool {
 	return k == KindInt || k == KindUint || k == KindDecimal || k == KindFloat || k == KindDouble || k == KindYear
 }
 
-// Comparable says whether Compare orders values of the kind as the server does. Strings need weight strings, enums and sets
-// their number (col+0), JSON the server itself.
+// Comparable reports whether Compare orders values of this kind as the server does. Strings need weight strings, ENUM and SET need their numeric value (col+0), and only the server can order JSON.
 func (k Kind) Comparable() bool {
 	switch k {
 	case KindString, KindEnum, KindSet, KindJSON, KindGeometry:
@@ -143,7 +142,7 @@ func (k Kind) Comparable() bool {
 	return true
 }
 
-// Name is the type's name in SQL, in lower case, without lengths, such as "bigint unsigned".
+// Name returns the SQL name of the type in lower case and without a length, such as "bigint unsigned".
 func (t Type) Name() string {
 	name := t.baseName()
 	if t.Unsigned && t.Kind().Numeric() && t.Kind() != KindYear {

@@ -35,7 +35,7 @@ func TestQuoting(t *testing.T) {
 	}
 }
 
-// unquote is what a server's lexer does with a literal.
+// unquote decodes a literal as the server's lexer does.
 func unquote(t *rapid.T, lit string, noBackslash bool) string {
 	var out []byte
 	in := lit[1 : len(lit)-1]
@@ -154,7 +154,7 @@ func TestCompareNumbersAgainstRationals(t *testing.T) {
 	})
 }
 
-// roundHalfAway prints r with so many decimals, rounding half away from zero.
+// roundHalfAway formats r with the given number of decimals, rounding half away from zero.
 func roundHalfAway(r *big.Rat, decimals int) string {
 	scaled := new(big.Rat).Mul(r, new(big.Rat).SetInt(pow10(decimals)))
 	half := big.NewRat(1, 2)
@@ -272,7 +272,7 @@ func TestAvgForms(t *testing.T) {
 	}
 }
 
-// The texts are what MySQL 9.7 and MariaDB 10.11 both print.
+// The expected strings are the output of both MySQL 9.7 and MariaDB 10.11.
 func TestAppendDouble(t *testing.T) {
 	for _, c := range []struct {
 		v    float64
@@ -330,7 +330,7 @@ func TestKindsAndNames(t *testing.T) {
 
 func TestCollations(t *testing.T) {
 	for _, c := range []struct {
-		f    gtid.Family
+		f    gtid.Flavor
 		id   uint16
 		name string
 		pad  bool
@@ -342,7 +342,7 @@ func TestCollations(t *testing.T) {
 		{gtid.MySQL, 63, "binary", false, true},
 		{gtid.MariaDB, 245, "utf8mb4_croatian_mysql561_ci", true, false},
 		{gtid.MySQL, 245, "utf8mb4_croatian_ci", true, false},
-		{gtid.NoFamily, 245, "utf8mb4_croatian_ci", true, false},
+		{gtid.NoFlavor, 245, "utf8mb4_croatian_ci", true, false},
 		{gtid.MariaDB, 608, "utf8mb4_croatian_ci", true, false},
 		{gtid.MariaDB, 2304, "utf8mb4_uca1400_ai_ci", true, false},
 		{gtid.MariaDB, 1070, "utf8mb4_nopad_bin", false, true},

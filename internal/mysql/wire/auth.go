@@ -15,19 +15,16 @@ import (
 	"filippo.io/edwards25519"
 )
 
-// Account is what a server knows of a user's password. Each hash that is there
-// admits the plugin that it belongs to; an account without any has an empty
-// password.
+// Account stores the password hashes of a user. Each hash that is set enables the corresponding authentication plugin. An account with no hashes has an empty password.
 type Account struct {
-	// Plugin, if set, is the only plugin that the user may use. Empty: the client's,
-	// if a hash fits it.
+	// Plugin, if set, is the only plugin that the user may use. If it is empty, the client's plugin is used, provided that the account has a hash for it.
 	Plugin     string
 	NativeHash []byte // SHA1(SHA1(password)), 20 bytes
 	SHA2Hash   []byte // SHA256(SHA256(password)), 32 bytes
 	Ed25519Key []byte // the public key that MariaDB stores, 32 bytes
 }
 
-// Accounts finds accounts. It is asked by many connections at once.
+// Accounts looks up accounts. Implementations must be safe for concurrent use.
 type Accounts interface {
 	Account(user string) (Account, bool)
 }
@@ -36,8 +33,8 @@ func (a *Account) empty() bool {
 	return len(a.NativeHash) == 0 && len(a.SHA2Hash) == 0 && len(a.Ed25519Key) == 0
 }
 
-// fits says whether plugin can check this account without the clear password.
-func (a *Account) fits(plugin string) bool {
+// supportsPlugin reports whether plugin can authenticate this account without the cleartext password.
+func (a *Account) supportsPlugin(plugin string) bool {
 	switch plugin {
 	case PluginNative:
 		return len(a.NativeHash) > 0 || a.empty()
@@ -49,7 +46,7 @@ func (a *Account) fits(plugin string) bool {
 	return false
 }
 
-// matches compares a clear password with whatever hash there is.
+// matches checks a cleartext password against the first available hash.
 func (a *Account) matches(password []byte) bool {
 	switch {
 	case len(a.SHA2Hash) > 0:
@@ -62,7 +59,7 @@ func (a *Account) matches(password []byte) bool {
 	return len(password) == 0
 }
 
-// NewAccount makes the account of a clear password, with the hashes of all plugins.
+// NewAccount creates an account from a cleartext password, with a hash for every plugin.
 func NewAccount(password string) Account {
 	if password == "" {
 		return Account{}
@@ -88,8 +85,7 @@ func HashSHA2(password string) []byte {
 	return two[:]
 }
 
-// ScrambleNative is a client's answer to nonce: SHA1(pw) XOR SHA1(nonce, SHA1(SHA1(pw))).
-// It is empty for an empty password.
+// ScrambleNative computes the client's response to nonce: SHA1(pw) XOR SHA1(nonce, SHA1(SHA1(pw))). The response is empty for an empty password.
 func ScrambleNative(password string, nonce []byte) []byte {
 	if password == "" {
 		return nil
@@ -109,8 +105,7 @@ func checkNative(scramble, nonce, hash []byte) bool {
 	return subtle.ConstantTimeCompare(got[:], hash) == 1
 }
 
-// ScrambleSHA2 is a client's answer to nonce: SHA256(pw) XOR SHA256(SHA256(SHA256(pw)), nonce).
-// It is empty for an empty password.
+// ScrambleSHA2 computes the client's response to nonce: SHA256(pw) XOR SHA256(SHA256(SHA256(pw)), nonce). The response is empty for an empty password.
 func ScrambleSHA2(password string, nonce []byte) []byte {
 	if password == "" {
 		return nil
@@ -130,8 +125,7 @@ func checkSHA2(scramble, nonce, hash []byte) bool {
 	return subtle.ConstantTimeCompare(got[:], hash) == 1
 }
 
-// ed25519Key derives the secret scalar and the prefix of MariaDB's ed25519 plugin:
-// they are the halves of SHA512(password), where RFC 8032 hashes a seed.
+// ed25519Key derives the secret scalar and the prefix for MariaDB's ed25519 plugin. They are the two halves of SHA512(password); RFC 8032 hashes a seed instead.
 func ed25519Key(password string) (s *edwards25519.Scalar, prefix []byte) {
 	h := sha512.Sum512([]byte(password))
 	s, err := edwards25519.NewScalar().SetBytesWithClamping(h[:32])
@@ -147,8 +141,7 @@ func Ed25519PublicKey(password string) []byte {
 	return (&edwards25519.Point{}).ScalarBaseMult(s).Bytes()
 }
 
-// SignEd25519 is a client's answer to a nonce under MariaDB's ed25519 plugin: the
-// signature of RFC 8032 with the key that comes from the password.
+// SignEd25519 computes the client's response to nonce for MariaDB's ed25519 plugin. The response is an RFC 8032 signature with the key derived from the password.
 func SignEd25519(password string, nonce []byte) []byte {
 	s, prefix := ed25519Key(password)
 	pub := (&edwards25519.Point{}).ScalarBaseMult(s).Bytes()
@@ -174,8 +167,7 @@ func checkEd25519(sig, nonce, key []byte) bool {
 	return len(key) == ed25519.PublicKeySize && ed25519.Verify(key, nonce, sig)
 }
 
-// EncryptPassword is a client's answer in the full caching_sha2 exchange without
-// TLS: the password and a zero byte, XORed with the nonce, under the server's key.
+// EncryptPassword computes the client's response for caching_sha2_password full authentication without TLS. It XORs the NUL-terminated password with the nonce and encrypts the result with the server's public key.
 func EncryptPassword(password string, nonce []byte, pub *rsa.PublicKey) ([]byte, error) {
 	return rsa.EncryptOAEP(sha1.New(), rand.Reader, pub, xorNonce([]byte(password+"\x00"), nonce), nil)
 }
@@ -189,7 +181,7 @@ func decryptPassword(encrypted, nonce []byte, key *rsa.PrivateKey) ([]byte, erro
 	return xorNonce(plain, nonce), nil
 }
 
-// ParsePublicKey reads the PEM text with which a server answers a request for its key.
+// ParsePublicKey parses the PEM text that a server sends in response to a public key request.
 func ParsePublicKey(text []byte) (*rsa.PublicKey, error) {
 	block, _ := pem.Decode(text)
 	if block == nil {
@@ -214,11 +206,10 @@ func marshalPublicKey(key *rsa.PrivateKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), nil
 }
 
-// newNonce returns n random bytes without zero and '$', which some clients take for
-// the end of a string and of a salt.
+// newNonce returns n random bytes. It avoids NUL and '$', which some clients treat as the terminators of a string and of a salt.
 func newNonce(n int) []byte {
 	b := make([]byte, n)
-	rand.Read(b) // never fails: it aborts the program instead
+	rand.Read(b) // never returns an error; it crashes the process instead
 	for i := range b {
 		b[i] &= 0x7f
 		if b[i] == 0 || b[i] == '$' {

@@ -3,16 +3,15 @@ package wire
 import "sync"
 
 const (
-	smallWindow = 16 << 10 // most commands and most answers
-	largeWindow = 64 << 10 // bulk results; the most that Fill will hold
-	keepBig     = 1 << 20  // a joined packet's memory up to this is used again
+	smallWindow           = 16 << 10 // fits most commands and responses
+	largeWindow           = 64 << 10 // for bulk results; the maximum that Fill buffers
+	maxReusedPacketBuffer = 1 << 20  // larger reassembly buffers are not reused
 )
 
-// buffer is a window of a fixed size that lives in one of the two pools.
+// buffer is a fixed-size I/O window from one of the two pools.
 type buffer struct{ b []byte }
 
-// The pools hold memory and no state, so sharing them between connections is not
-// observable.
+// Pooled buffers carry no state, so all connections can share the pools.
 var (
 	smallBuffers = sync.Pool{New: func() any { return &buffer{make([]byte, smallWindow)} }}
 	largeBuffers = sync.Pool{New: func() any { return &buffer{make([]byte, largeWindow)} }}
@@ -29,8 +28,7 @@ func (b *buffer) free() {
 	smallBuffers.Put(b)
 }
 
-// Lease is a stretch of raw bytes that outlives the connection's next read: its
-// holder may give the connection to somebody else and write the bytes later.
+// Lease is a range of raw bytes that remains valid after the connection's next read. The caller can release the connection to another user and write the bytes later.
 type Lease struct {
 	buf  *buffer
 	data []byte
@@ -39,7 +37,7 @@ type Lease struct {
 // Bytes returns the bytes, valid until Free.
 func (l *Lease) Bytes() []byte { return l.data }
 
-// Free gives the memory back. It may be called on a zero Lease, and more than once.
+// Free returns the buffer to its pool. It is safe to call on a zero Lease, and more than once.
 func (l *Lease) Free() {
 	if l.buf != nil {
 		l.buf.free()

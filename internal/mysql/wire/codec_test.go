@@ -51,7 +51,7 @@ func TestLenencInt(t *testing.T) {
 	}
 }
 
-// TestGoldenResponses has packets as servers sent them.
+// TestGoldenResponses uses packets captured from real servers.
 func TestGoldenResponses(t *testing.T) {
 	const track = ClientSessionTrack
 	for _, tt := range []struct {
@@ -75,12 +75,12 @@ func TestGoldenResponses(t *testing.T) {
 			}
 			if len(p) == 5 {
 				if again := AppendEOF(nil, got.Warnings, got.Status); !bytes.Equal(again, p) {
-					t.Errorf("made %x of it", again)
+					t.Errorf("re-encoded as %x", again)
 				}
 				return
 			}
 			if again := AppendOK(nil, got, tt.caps, p[0] == packetEOF); !bytes.Equal(again, p) {
-				t.Errorf("made %x of it", again)
+				t.Errorf("re-encoded as %x", again)
 			}
 		})
 	}
@@ -129,7 +129,7 @@ func TestColumnRoundTrip(t *testing.T) {
 		t.Fatalf("%+v, %v", c, err)
 	}
 	if got := AppendColumn(nil, &c, 0); !bytes.Equal(got, golden) {
-		t.Errorf("made %x of it", got)
+		t.Errorf("re-encoded as %x", got)
 	}
 	c.Extended = "\x01\x04json"
 	c.Name = strings.Repeat("n", 300)
@@ -165,12 +165,12 @@ func TestRowsRoundTrip(t *testing.T) {
 		{TypeTime, "1:2"}, {TypeTime, "1:2:3.1234567"}, {TypeDatetime, "2024-01-01 00:00:00x"}, {TypeDate, "20240-01-01"},
 	} {
 		if _, err := AppendBinaryRow(nil, []Column{{Type: bad.typ}}, [][]byte{[]byte(bad.text)}); err == nil {
-			t.Errorf("type %d takes %q", bad.typ, bad.text)
+			t.Errorf("type %d accepts %q", bad.typ, bad.text)
 		}
 	}
 }
 
-// TestGoldenExecute has a packet as a client sent it: SELECT ?, ?, ? with 42, "ab", NULL.
+// TestGoldenExecute uses a packet captured from a real client: SELECT ?, ?, ? with 42, "ab" and NULL.
 func TestGoldenExecute(t *testing.T) {
 	p := unhex(t, "17 05000000 00 01000000 04 01 0800 fd00 0600 2a00000000000000 026162")
 	e, err := ParseStmtExecute(p, 3, nil, nil, 0)
@@ -182,10 +182,10 @@ func TestGoldenExecute(t *testing.T) {
 		t.Fatalf("%+v", e)
 	}
 	if again := AppendStmtExecute(nil, 5, 0, e.Params, nil, 0); !bytes.Equal(again, p) {
-		t.Errorf("made %x of it", again)
+		t.Errorf("re-encoded as %x", again)
 	}
 	types := append([]ParamType(nil), e.NewTypes...)
-	// The next execution relies on the types, and has sent the second value ahead.
+	// The next execution reuses the types and sends the second value as long data.
 	next := unhex(t, "17 05000000 00 01000000 04 00 2b00000000000000")
 	long := [][]byte{nil, []byte("long")}
 	if err := e.Parse(next, 3, types, long, 0); err != nil {
@@ -208,7 +208,7 @@ func TestGoldenExecute(t *testing.T) {
 	}
 	for i := range withAttrs {
 		if err := e.Parse(withAttrs[:i], 3, nil, nil, ClientQueryAttributes); err == nil {
-			t.Errorf("%d bytes of %d are taken for the whole", i, len(withAttrs))
+			t.Errorf("accepted a truncated packet (%d of %d bytes)", i, len(withAttrs))
 		}
 	}
 }
@@ -269,7 +269,7 @@ func TestLiterals(t *testing.T) {
 	}
 	for _, bad := range []Param{{Type: TypeLong, Raw: []byte{1}}, {Type: TypeDate, Raw: []byte{1, 2}}, {Type: TypeTime, Raw: []byte{1}}} {
 		if got, err := bad.AppendSQL(nil, false); err == nil {
-			t.Errorf("%+v makes %s", bad, got)
+			t.Errorf("invalid parameter %+v was formatted as %s", bad, got)
 		}
 	}
 }
@@ -287,7 +287,7 @@ func TestGreetingRoundTrip(t *testing.T) {
 		}
 		for i := range len(p) - 1 {
 			if _, err := ParseGreeting(p[:i]); err == nil {
-				t.Errorf("%d bytes of %d are a greeting", i, len(p))
+				t.Errorf("accepted a truncated greeting (%d of %d bytes)", i, len(p))
 			}
 		}
 	}
@@ -319,30 +319,28 @@ func TestHandshakeResponseRoundTrip(t *testing.T) {
 	}
 }
 
-// TestScrambles compares the two sides of each plugin, and a known value of ed25519:
-// the public key that MariaDB's documentation gives for the password "secret".
+// TestScrambles checks the client side of each plugin against its server side, and checks a known hash of the password "secret".
 func TestScrambles(t *testing.T) {
 	nonce := newNonce(scrambleLen)
 	for _, password := range []string{"a", "secret", strings.Repeat("ä", 100)} {
 		if !checkNative(ScrambleNative(password, nonce), nonce, HashNative(password)) ||
 			!checkSHA2(ScrambleSHA2(password, nonce), nonce, HashSHA2(password)) ||
 			!checkEd25519(SignEd25519(password, nonce), nonce, Ed25519PublicKey(password)) {
-			t.Errorf("%q is not recognised", password)
+			t.Errorf("%q was rejected", password)
 		}
 		if checkNative(ScrambleNative(password, nonce), newNonce(20), HashNative(password)) ||
 			checkSHA2(ScrambleSHA2(password, nonce), newNonce(20), HashSHA2(password)) ||
 			checkEd25519(SignEd25519(password, nonce), newNonce(20), Ed25519PublicKey(password)) {
-			t.Errorf("%q: an answer to another nonce is taken", password)
+			t.Errorf("%q: accepted a response to a different nonce", password)
 		}
 	}
-	// SELECT SHA1(UNHEX(SHA1('secret'))), without the star of mysql.user.
+	// SELECT SHA1(UNHEX(SHA1('secret'))). mysql.user stores this with a leading asterisk.
 	if got := hex.EncodeToString(HashNative("secret")); got != "14e65567abdb5135d0cfd9a70b3032c179a49ee7" {
 		t.Errorf("native hash %s", got)
 	}
 }
 
-// Fuzzing: no parser may panic or read beyond its bytes, and what it accepts must be
-// what its counterpart writes.
+// The fuzz tests check that no parser panics or reads out of bounds, and that accepted input round-trips through the encoder.
 
 func FuzzPackets(f *testing.F) {
 	f.Add(AppendOK(nil, OK{Affected: 1, Info: "x", State: []byte("\x01\x02\x01d")}, ClientSessionTrack, false), true, true)
@@ -412,7 +410,7 @@ func FuzzHandshakeResponse(f *testing.F) {
 	f.Add(AppendChangeUser(nil, h))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		if h, partial, err := ParseHandshakeResponse(p, all); err == nil && !partial {
-			h.Caps |= ClientPluginAuthLenenc // what the parser also reads in the older forms
+			h.Caps |= ClientPluginAuthLenenc // the parser also accepts the older encodings
 			again, _, err := ParseHandshakeResponse(AppendHandshakeResponse(nil, h), all)
 			if err != nil || again.User != h.User || !bytes.Equal(again.Auth, h.Auth) || again.Database != h.Database || again.Plugin != strings.TrimRight(h.Plugin, "\x00") {
 				t.Errorf("%+v became %+v, %v", h, again, err)
@@ -427,7 +425,7 @@ func FuzzHandshakeResponse(f *testing.F) {
 	})
 }
 
-// columnsOf makes columns of the types that the bytes choose.
+// columnsOf creates one column for each type code in types.
 func columnsOf(types []byte) []Column {
 	cols := make([]Column, min(len(types), 50))
 	for i := range cols {
@@ -461,7 +459,7 @@ func FuzzRows(f *testing.F) {
 		}
 		b, err := AppendBinaryRow(nil, cols, values)
 		if err != nil {
-			return // a date such as 65535-255-255 has a text that nobody writes
+			return // invalid dates such as 65535-255-255 cannot be re-encoded
 		}
 		again, _, err := ParseBinaryRow(b, cols, nil, nil)
 		if err != nil || !reflect.DeepEqual(again, values) {
@@ -485,7 +483,7 @@ func FuzzCommands(f *testing.F) {
 		if err := e.Parse(p, int(nparams), types, nil, caps); err == nil {
 			var again Execute
 			if err := again.Parse(AppendStmtExecute(nil, e.ID, e.Flags, e.Params, e.Attrs, caps), int(nparams), nil, nil, caps); err != nil {
-				t.Fatalf("%+v is not read again: %v", e, err)
+				t.Fatalf("cannot parse re-encoded %+v: %v", e, err)
 			}
 			if len(e.Params) > 0 && !reflect.DeepEqual(again.Params, e.Params) {
 				t.Errorf("%+v became %+v", e.Params, again.Params)
@@ -508,7 +506,7 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// TestShortestFloats compares with the digits that strconv finds, read back.
+// TestShortestFloats checks that formatted doubles round-trip through the binary protocol.
 func TestShortestFloats(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	c := &Column{Type: TypeDouble, Decimals: notFixed}

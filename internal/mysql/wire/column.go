@@ -3,17 +3,16 @@ package wire
 // Column is a column definition.
 type Column struct {
 	Schema, Table, OrgTable, Name, OrgName string
-	// Extended is MariaDB's extended metadata as sent (pairs of a kind byte and a
-	// length-encoded string), under MariaDBExtendedMetadata.
+	// Extended is MariaDB's raw extended metadata: pairs of a kind byte and a length-encoded string. It is present only with MariaDBExtendedMetadata.
 	Extended string
 	Charset  uint16 // collation id; 63: binary
-	Length   uint32 // most bytes that a value's text takes
+	Length   uint32 // maximum length of a text value in bytes
 	Type     byte
 	Flags    uint16
 	Decimals byte // 31 or 39: not fixed
 }
 
-// Unsigned says whether the column holds unsigned numbers.
+// Unsigned reports whether the column is unsigned.
 func (c *Column) Unsigned() bool { return c.Flags&FlagUnsigned != 0 }
 
 // ParseColumn reads a column definition's payload.
@@ -53,8 +52,7 @@ func AppendColumn(dst []byte, c *Column, caps Capability) []byte {
 		c.Type, byte(c.Flags), byte(c.Flags>>8), c.Decimals, 0, 0)
 }
 
-// AppendColumnCount appends the payload of the packet that begins a result set,
-// followed by the byte of the metadata capabilities if caps has one of them.
+// AppendColumnCount appends the payload of the first packet of a result set. It adds the "metadata follows" byte if caps includes one of the metadata capabilities.
 func AppendColumnCount(dst []byte, n int, caps Capability) []byte {
 	dst = AppendLenencInt(dst, uint64(n))
 	if caps&(ClientOptionalMetadata|MariaDBCacheMetadata) != 0 {

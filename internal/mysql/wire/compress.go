@@ -11,22 +11,18 @@ import (
 	"sync"
 )
 
-// The layer that ClientCompress puts below the packets: frames of 3 bytes length,
-// 1 byte sequence, 3 bytes length before compression (0: not compressed), and the
-// bytes, which know nothing of the packets' bounds.
+// With ClientCompress, packets are carried in frames. A frame consists of a 3-byte length, a 1-byte sequence number, a 3-byte uncompressed length (0 if not compressed) and the data. Frame boundaries are independent of packet boundaries.
 const (
 	frameHeaderLen = 7
-	// minCompress is the shortest piece that is compressed, as in the servers: shorter ones grow.
+	// minCompress is the minimum payload size to compress, the same as in the server. Shorter payloads would grow.
 	minCompress = 50
-	// maxFrame is how much one frame carries. Both limits of the format are 16 MiB - 1; this much lets the
-	// peer begin to read early, and bounds the memory of a write.
+	// maxFrame is the maximum payload of an outgoing frame. The format allows 16 MiB - 1 for both lengths. A smaller frame lets the peer start reading earlier and bounds the memory used by a write.
 	maxFrame = 256 << 10
-	// frameWindow is what is read of the socket at once, and held by each connection that is compressed.
+	// frameWindow is the size of the socket read buffer that each compressed connection retains.
 	frameWindow = 4 << 10
 )
 
-// deflaters and inflaters hold memory and no state. A deflater takes about 800 KiB,
-// so that one is taken for the time of a write only.
+// Pooled deflaters and inflaters carry no state between uses. A deflater uses about 800 KiB, so a connection borrows one only for the duration of a write.
 var (
 	deflaters = sync.Pool{New: func() any { return newDeflater() }}
 	inflaters sync.Pool
@@ -40,12 +36,12 @@ type deflater struct {
 func newDeflater() *deflater {
 	z, err := zlib.NewWriterLevel(io.Discard, zlib.BestSpeed)
 	if err != nil {
-		panic(err) // the level is one of the package's own
+		panic(err) // the compression level is a valid constant
 	}
 	return &deflater{z: z}
 }
 
-// frame makes the frame that carries p, valid until the next call.
+// frame returns a frame that contains p. The result is valid until the next call.
 func (d *deflater) frame(p []byte, seq uint8) ([]byte, error) {
 	d.out.Reset()
 	d.out.Write(make([]byte, frameHeaderLen))
@@ -71,23 +67,21 @@ func (d *deflater) frame(p []byte, seq uint8) ([]byte, error) {
 	return b, nil
 }
 
-// compressed is a connection whose bytes travel in frames. It inflates as it is read,
-// so that a frame costs the memory of what is asked for, whatever it announces.
+// compressed is a net.Conn that uses the compressed protocol. It inflates on demand, so memory use depends on the size of the read and not on the frame's declared length.
 type compressed struct {
 	net.Conn
-	seq  uint8 // of the next frame, whoever sends it
+	seq  uint8 // sequence number of the next frame in either direction
 	in   *bufio.Reader
-	body io.LimitedReader // what is left of the current frame
-	z    io.ReadCloser    // inflates body; nil: it is not compressed
-	left int              // bytes of the frame still to come, after inflating
+	body io.LimitedReader // unread part of the current frame
+	z    io.ReadCloser    // inflates body; nil for an uncompressed frame
+	left int              // uncompressed bytes remaining in the frame
 }
 
-// Compressed puts the layer of ClientCompress below the packets: on both sides right
-// after the OK that ends the login. The returned Conn replaces c.
+// Compressed switches to the compressed protocol. Both sides must call it immediately after the OK packet that completes the login. The returned Conn replaces c.
 func (c *Conn) Compressed() *Conn {
 	nc := c.unread()
 	z := &compressed{Conn: nc, in: bufio.NewReaderSize(nc, frameWindow)}
-	n := c.over(z)
+	n := c.withTransport(z)
 	n.frames = z
 	return n
 }
@@ -113,7 +107,7 @@ func (z *compressed) Read(p []byte) (int, error) {
 	} else if n > 0 {
 		return n, nil
 	} else if err != nil {
-		err = z.broken(err)
+		err = z.classifyError(err)
 	}
 	if err != nil {
 		return 0, err
@@ -133,7 +127,7 @@ func (z *compressed) next() error {
 	size := int(h[0]) | int(h[1])<<8 | int(h[2])<<16
 	plain := int(h[4]) | int(h[5])<<8 | int(h[6])<<16
 	if h[3] != z.seq {
-		return fmt.Errorf("%w: compressed packet %d came, %d was due", ErrSequence, h[3], z.seq)
+		return fmt.Errorf("%w: got compressed packet %d, expected %d", ErrSequence, h[3], z.seq)
 	}
 	z.seq++
 	if _, err := z.in.Discard(frameHeaderLen); err != nil {
@@ -148,49 +142,49 @@ func (z *compressed) next() error {
 	return z.inflate()
 }
 
-// inflate takes an inflater for the current frame.
+// inflate sets up an inflater for the current frame.
 func (z *compressed) inflate() error {
 	if old, ok := inflaters.Get().(io.ReadCloser); ok {
 		if err := old.(zlib.Resetter).Reset(&z.body, nil); err != nil {
-			return z.broken(err)
+			return z.classifyError(err)
 		}
 		z.z = old
 		return nil
 	}
 	r, err := zlib.NewReader(&z.body)
 	if err != nil {
-		return z.broken(err)
+		return z.classifyError(err)
 	}
 	z.z = r
 	return nil
 }
 
-// endFrame checks that the stream ends where the frame said, and gives the inflater back.
+// endFrame checks that the zlib stream ends at the declared length and returns the inflater to the pool.
 func (z *compressed) endFrame() error {
 	if z.z == nil {
 		return nil
 	}
 	var one [1]byte
-	// The end of the compressed stream carries a checksum, which is only looked at here.
+	// This read also verifies the checksum at the end of the zlib stream.
 	if n, err := z.z.Read(one[:]); n > 0 || err != io.EOF {
 		if err == nil || n > 0 {
 			err = ErrMalformed
 		}
-		return z.broken(err)
+		return z.classifyError(err)
 	}
 	inflaters.Put(z.z)
 	z.z = nil
-	_, err := z.in.Discard(int(z.body.N)) // as the servers do: what follows the stream means nothing
+	_, err := z.in.Discard(int(z.body.N)) // ignore trailing bytes, as the server does
 	return err
 }
 
-// broken tells a frame that is no such thing from a connection that fails.
-func (z *compressed) broken(err error) error {
+// classifyError distinguishes a malformed frame from a connection failure.
+func (z *compressed) classifyError(err error) error {
 	if _, ok := errors.AsType[net.Error](err); ok {
 		return err
 	}
 	if z.body.N > 0 && unexpected(err) == io.ErrUnexpectedEOF {
-		return io.ErrUnexpectedEOF // the peer left in the middle
+		return io.ErrUnexpectedEOF // the peer disconnected mid-frame
 	}
 	return fmt.Errorf("compressed packet: %w: %w", ErrMalformed, err)
 }

@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// framed makes two ends with frames below their packets.
+// framed returns a pair of connections that use the compressed protocol.
 func framed(t testing.TB, transport string) (a, b *Conn) {
 	t.Helper()
 	a, b = pair(t, transport)
 	return a.Compressed(), b.Compressed()
 }
 
-// TestCompressedPackets sends packets of all kinds of sizes and contents there and back.
+// TestCompressedPackets round-trips packets of various sizes and compressibility.
 func TestCompressedPackets(t *testing.T) {
 	noise := make([]byte, 3*maxFrame+11)
 	r := rand.New(rand.NewPCG(7, 7))
@@ -58,7 +58,7 @@ func TestCompressedPackets(t *testing.T) {
 	}
 }
 
-// scripted is a connection whose peer has said all that it will say.
+// scripted is a connection that reads from fixed input.
 type scripted struct {
 	net.Conn
 	r io.Reader
@@ -97,10 +97,10 @@ func TestBadCompressedFrames(t *testing.T) {
 		"no zlib at all":         {change(func(b []byte) { b[frameHeaderLen] ^= 0xff }), ErrMalformed},
 		"broken checksum":        {change(func(b []byte) { b[len(b)-1] ^= 1 }), ErrMalformed},
 		"more than announced":    {change(func(b []byte) { b[4] -= 4 }), ErrMalformed},
-		"less than announced":    {change(func(b []byte) { b[4] += 4 }), nil}, // the command was whole
+		"less than announced":    {change(func(b []byte) { b[4] += 4 }), nil}, // the command is complete
 		"bytes after the stream": {append(change(func(b []byte) { b[0]++ }), 0), nil},
-		"cut in the header":      {good[:5], io.ErrUnexpectedEOF},
-		"cut in the stream":      {good[:len(good)-6], io.ErrUnexpectedEOF},
+		"truncated header":       {good[:5], io.ErrUnexpectedEOF},
+		"truncated stream":       {good[:len(good)-6], io.ErrUnexpectedEOF},
 		"nothing":                {nil, io.EOF},
 		"command out of order":   {frameOf(t, command, 0), ErrSequence},
 	} {
@@ -114,8 +114,7 @@ func TestBadCompressedFrames(t *testing.T) {
 	}
 }
 
-// FuzzCompressed reads any bytes as frames: what comes out is bounded by what the
-// frames announce, and never by a panic.
+// FuzzCompressed checks that reading arbitrary bytes as frames never panics or exceeds the packet limit.
 func FuzzCompressed(f *testing.F) {
 	long := append(AppendHeader(nil, 100, 0), make([]byte, 100)...)
 	f.Add(frameOf(f, long, 0))

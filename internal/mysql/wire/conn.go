@@ -11,56 +11,50 @@ import (
 	"time"
 )
 
-// Conn is one end of a connection. It is for one goroutine at a time; only Close
-// may be called from others, and makes their reads and writes fail.
+// Conn is one end of a MySQL protocol connection. It is not safe for concurrent use, except that another goroutine may call Close to fail pending reads and writes.
 //
-// On a TCP or Unix socket it reads and writes by system calls of its own inside
-// the runtime's SyscallConn callbacks: the first try happens before any parking,
-// nothing is allocated per call, and a connection that waits for its peer's next
-// command holds no buffer. On anything else (TLS, net.Pipe) it uses Read and Write.
+// On TCP and Unix sockets, Conn issues system calls directly from SyscallConn callbacks. It attempts the I/O before parking the goroutine, allocates nothing per call, and holds no buffer while waiting for the next command. On other connections (TLS, net.Pipe) it uses Read and Write.
 type Conn struct {
 	nc        net.Conn
 	raw       rawSocket
-	frames    *compressed // the layer below the packets; nil: none
+	frames    *compressed // compression layer, or nil
 	maxPacket int
 	seq       uint8
 
-	in       *buffer // nil: nothing is buffered
+	in       *buffer // nil if no input is buffered
 	r, w     int     // in.b[r:w] is read and not yet consumed
-	inFilled bool    // the last read filled all the room there was
+	inFilled bool    // the last read filled the buffer
 	big      []byte  // header and payload of a packet that did not fit a window
-	meter    Meter   // nil: big may grow up to maxPacket
-	metered  int     // what the meter has granted to big
+	meter    Meter   // if nil, big may grow up to maxPacket
+	metered  int     // bytes reserved from meter for big
 
-	out          *buffer // nil: nothing waits to be written
+	out          *buffer // nil if no output is buffered
 	outN         int
 	writeTimeout time.Duration
-	writeErr     error        // the first failure; the stream is cut after it
-	stalled      atomic.Int64 // since when the peer has not done its part, in Unix nanoseconds; 0: nothing is awaited
+	writeErr     error        // first write error; all later writes fail
+	stalled      atomic.Int64 // when the peer stalled, in Unix nanoseconds; 0 if not stalled
 
-	first [64]byte // where a connection without raw I/O waits for its next bytes
+	first [64]byte // read buffer of an idle connection without raw I/O
 }
 
-// NewConn makes a Conn of nc and takes ownership of it. maxPacket limits a logical
-// packet, in bytes; 0 means DefaultMaxPacket.
+// NewConn wraps nc and takes ownership of it. maxPacket is the maximum size of a logical packet in bytes; 0 means DefaultMaxPacket.
 func NewConn(nc net.Conn, maxPacket int) *Conn {
 	if maxPacket <= 0 {
 		maxPacket = DefaultMaxPacket
 	}
 	c := &Conn{nc: nc, maxPacket: maxPacket}
 	if t, ok := nc.(*net.TCPConn); ok {
-		// Go sets it at birth; a connection that was handed over may lack it. That it
-		// fails on a dead socket shows at the first read.
+		// Go sets TCP_NODELAY on new connections, but an inherited socket may lack it. The error can be ignored because a dead socket also fails the first read.
 		_ = t.SetNoDelay(true)
 	}
 	c.raw.init(c, nc)
 	return c
 }
 
-// NetConn returns the connection below, for addresses and deadlines.
+// NetConn returns the underlying connection, for access to addresses and deadlines.
 func (c *Conn) NetConn() net.Conn { return c.nc }
 
-// Seq is the sequence number of the next packet, whoever sends it.
+// Seq returns the sequence number of the next packet in either direction.
 func (c *Conn) Seq() uint8 { return c.seq }
 
 // SetSeq sets the number of the next packet; 0 begins a command.
@@ -77,13 +71,10 @@ func (c *Conn) MaxPacket() int { return c.maxPacket }
 // SetMaxPacket changes the limit of a logical packet, in bytes.
 func (c *Conn) SetMaxPacket(n int) { c.maxPacket = n }
 
-// SetWriteTimeout limits how long a write may wait without the peer taking a byte;
-// 0 means no limit. It costs nothing as long as writes do not block.
+// SetWriteTimeout limits how long a write may block without making progress; 0 means no limit. It adds no overhead to writes that do not block.
 func (c *Conn) SetWriteTimeout(d time.Duration) { c.writeTimeout = d }
 
-// Stalled says for how long the peer has kept this end waiting: it takes none of the
-// bytes that are written to it (noticed only with a write timeout), or is slow with a
-// packet for which memory was claimed. It may be called from any goroutine.
+// Stalled returns how long the peer has been stalled. A peer is stalled if it does not read (detected only with a write timeout), or if it is too slow in sending a packet for which memory is reserved. Stalled may be called from any goroutine.
 func (c *Conn) Stalled(now time.Time) time.Duration {
 	since := c.stalled.Load()
 	if since == 0 {
@@ -96,12 +87,11 @@ func (c *Conn) Stalled(now time.Time) time.Duration {
 // goroutine may still be using them.
 func (c *Conn) Close() error { return c.nc.Close() }
 
-// CloseWrite lets nothing more be sent, while an answer that is under way can still be read. It may be called while another
-// goroutine reads or writes. What cannot be closed by halves is closed.
+// CloseWrite shuts down the sending side of the connection. An in-flight response can still be read. It may be called while another goroutine reads or writes. A connection that does not support half-close is closed completely.
 func (c *Conn) CloseWrite() error {
 	nc := c.nc
 	if t, ok := nc.(*tls.Conn); ok {
-		nc = t.NetConn() // a farewell of TLS could block on a peer that reads nothing
+		nc = t.NetConn() // a TLS close_notify could block if the peer is not reading
 	}
 	if h, ok := nc.(interface{ CloseWrite() error }); ok {
 		return h.CloseWrite()
@@ -126,9 +116,7 @@ func (c *Conn) Discard(n int) {
 	c.r += n
 }
 
-// Lease consumes the first n bytes of Buffered and hands them over: they stay
-// valid until the lease is freed, whatever happens to c. It is how a backend
-// connection returns to its pool before its last bytes are written to the client.
+// Lease consumes the first n bytes of Buffered and transfers their ownership to the caller. They remain valid until the lease is freed, even if c is reused or closed. This lets a backend connection return to its pool before the end of the response is written to the client.
 func (c *Conn) Lease(n int) Lease {
 	if n <= 0 || n > c.w-c.r {
 		if n == 0 {
@@ -150,8 +138,7 @@ func (c *Conn) Lease(n int) Lease {
 	return Lease{buf: old, data: data}
 }
 
-// Release gives the read buffer back if nothing unread is in it, and the memory of
-// big packets in any case. Slices returned by reads are invalid afterwards.
+// Release frees the read buffer if it has no unread bytes, and always frees the large-packet buffer. It invalidates the slices returned by earlier reads.
 func (c *Conn) Release() {
 	c.dropBig()
 	if c.in != nil && c.r == c.w {
@@ -160,9 +147,7 @@ func (c *Conn) Release() {
 	}
 }
 
-// Fill reads at least one more byte, blocking, and returns all bytes not consumed.
-// It fails with ErrWindowFull when 64 KiB are unread already: whoever forwards
-// bytes must consume what it has seen.
+// Fill blocks until it has read at least one more byte, and returns all unconsumed bytes. It fails with ErrWindowFull if 64 KiB are already buffered, so a caller that forwards bytes must consume them.
 func (c *Conn) Fill() ([]byte, error) {
 	if err := c.fill(); err != nil {
 		return nil, err
@@ -208,7 +193,7 @@ func (c *Conn) grow() {
 	c.in, c.r, c.w = large, 0, n
 }
 
-// fillFirst reads when there is no buffer, and holds none while it waits.
+// fillFirst reads on a connection that has no read buffer. It acquires one only when data arrives.
 func (c *Conn) fillFirst() error {
 	c.r, c.w = 0, 0
 	if c.raw.usable() {
@@ -266,10 +251,7 @@ func (c *Conn) need(n int) error {
 	return nil
 }
 
-// CheckIdle looks whether an idle connection is still good, without blocking: nil
-// if the peer is silent, io.EOF if it has closed, ErrUnexpectedData if it has sent
-// something (a server's farewell error, for one). Connections without raw I/O are
-// always taken for good.
+// CheckIdle checks the health of an idle connection without blocking. It returns nil if no data is pending, io.EOF if the peer has closed the connection, and ErrUnexpectedData if the peer has sent data, such as a server's error before it disconnects. Connections without raw I/O are assumed to be healthy.
 func (c *Conn) CheckIdle() error {
 	if c.w > c.r {
 		return ErrUnexpectedData
@@ -280,8 +262,7 @@ func (c *Conn) CheckIdle() error {
 	return c.raw.peek()
 }
 
-// WriteRaw writes b as it is, after what is buffered, in one system call if the
-// socket takes it.
+// WriteRaw writes any buffered output followed by b, without framing. It uses a single system call if possible.
 func (c *Conn) WriteRaw(b []byte) error {
 	if c.out == nil {
 		return c.write(b, nil)
@@ -291,7 +272,7 @@ func (c *Conn) WriteRaw(b []byte) error {
 	return err
 }
 
-// WriteRaw2 writes a, then b, in one system call if the socket takes it.
+// WriteRaw2 writes a and then b, in a single system call if possible.
 func (c *Conn) WriteRaw2(a, b []byte) error {
 	if c.out != nil {
 		if err := c.Flush(); err != nil {
@@ -301,7 +282,7 @@ func (c *Conn) WriteRaw2(a, b []byte) error {
 	return c.write(a, b)
 }
 
-// Flush writes what is buffered.
+// Flush writes any buffered output.
 func (c *Conn) Flush() error {
 	if c.out == nil {
 		return c.writeErr
@@ -316,7 +297,7 @@ func (c *Conn) dropOut() {
 	c.out, c.outN = nil, 0
 }
 
-// write writes a and b. A failure is final: part of the bytes may be out.
+// write writes a and b. An error is permanent, because some of the bytes may have been sent.
 func (c *Conn) write(a, b []byte) error {
 	if c.writeErr != nil {
 		return c.writeErr
@@ -339,8 +320,7 @@ func (c *Conn) write(a, b []byte) error {
 	return err
 }
 
-// writePlain writes in pieces, so that a peer that takes some of the bytes is not taken
-// for one that takes none.
+// writePlain writes in pieces and renews the deadline for each, so that a slow peer is not mistaken for a stalled one.
 func (c *Conn) writePlain(a, b []byte) error {
 	for _, p := range [2][]byte{a, b} {
 		for len(p) > 0 {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// transports are the kinds of connection that a Conn works over in different ways.
+// transports lists the connection types, which exercise different I/O paths of Conn.
 var transports = map[string]func(testing.TB) (a, b net.Conn){
 	"tcp":  tcpPair,
 	"unix": unixPair,
@@ -53,7 +53,7 @@ func dialPair(t testing.TB, network, addr string) (net.Conn, net.Conn) {
 	return a, b
 }
 
-// pair makes two ends that speak to each other, closed with the test.
+// pair returns two connected Conns that are closed when the test ends.
 func pair(t testing.TB, transport string) (a, b *Conn) {
 	t.Helper()
 	na, nb := transports[transport](t)
@@ -62,7 +62,7 @@ func pair(t testing.TB, transport string) (a, b *Conn) {
 	return a, b
 }
 
-// start runs f beside the test, which fails with f's error, and waits for it.
+// start runs f in a goroutine. The returned function waits for f and fails the test if f returned an error.
 func start(t testing.TB, f func() error) (wait func()) {
 	t.Helper()
 	done := make(chan error, 1)
@@ -75,7 +75,7 @@ func start(t testing.TB, f func() error) (wait func()) {
 	}
 }
 
-// longestPattern is made once: it takes long under the race detector.
+// longestPattern is computed once because it is slow under the race detector.
 var longestPattern = sync.OnceValue(func() []byte {
 	p := make([]byte, 3*maxChunk)
 	for i := range p {
@@ -84,7 +84,7 @@ var longestPattern = sync.OnceValue(func() []byte {
 	return p
 })
 
-// pattern are the same bytes for all, which nobody changes.
+// pattern returns n bytes of shared test data. Callers must not modify them.
 func pattern(n int) []byte { return longestPattern()[:n:n] }
 
 func TestPacketsOfAllSizes(t *testing.T) {
@@ -115,7 +115,7 @@ func TestPacketsOfAllSizes(t *testing.T) {
 					t.Fatalf("packet %d of %d bytes: %v", i, n, err)
 				}
 				if !bytes.Equal(p, pattern(n)) {
-					t.Fatalf("packet %d: %d bytes came, %d were sent, or they differ", i, len(p), n)
+					t.Fatalf("packet %d differs: received %d bytes, sent %d", i, len(p), n)
 				}
 			}
 			wait()
@@ -155,7 +155,7 @@ func TestReadCommand(t *testing.T) {
 					t.Errorf("%d bytes: the raw bytes are not header and payload", n)
 				}
 				if b.Seq() != 1 {
-					t.Errorf("the answer would begin with sequence %d", b.Seq())
+					t.Errorf("the response would begin with sequence %d", b.Seq())
 				}
 			}
 			wait()
@@ -194,7 +194,7 @@ func TestBadFrames(t *testing.T) {
 			if _, _, err := b.ReadCommand(); !errors.Is(err, tt.want) {
 				t.Errorf("error %v, want %v", err, tt.want)
 			}
-			if got := cap(b.big); got > 4*len(tt.bytes)+keepBig {
+			if got := cap(b.big); got > 4*len(tt.bytes)+maxReusedPacketBuffer {
 				t.Errorf("%d bytes of memory for %d bytes from the peer", got, len(tt.bytes))
 			}
 			wait()
@@ -202,8 +202,8 @@ func TestBadFrames(t *testing.T) {
 	}
 }
 
-// TestAnnouncedLengthCostsNothing: a header that promises 16 MB, and nothing after it.
-func TestAnnouncedLengthCostsNothing(t *testing.T) {
+// TestDeclaredLengthIsNotPreallocated sends a header that declares 16 MB and then closes the connection.
+func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	na, nb := tcpPair(t)
 	b := NewConn(nb, 1<<30)
 	defer b.Close()
@@ -329,7 +329,7 @@ func TestCheckIdle(t *testing.T) {
 	if err := a.WriteRaw([]byte{1}); err != nil {
 		t.Fatal(err)
 	}
-	until(t, func() bool { return errors.Is(b.CheckIdle(), ErrUnexpectedData) })
+	waitFor(t, func() bool { return errors.Is(b.CheckIdle(), ErrUnexpectedData) })
 	if _, err := b.Fill(); err != nil {
 		t.Fatal(err)
 	}
@@ -338,11 +338,11 @@ func TestCheckIdle(t *testing.T) {
 	}
 	b.Discard(1)
 	a.Close()
-	until(t, func() bool { return errors.Is(b.CheckIdle(), io.EOF) })
+	waitFor(t, func() bool { return errors.Is(b.CheckIdle(), io.EOF) })
 }
 
-// until waits for a condition that the kernel brings about.
-func until(t *testing.T, ok func() bool) {
+// waitFor polls until ok returns true, for socket state that changes asynchronously.
+func waitFor(t *testing.T, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -377,10 +377,10 @@ func TestWriteTimeout(t *testing.T) {
 	}
 }
 
-// TestSlowReaderIsNotTimedOut: the limit is for a peer that takes nothing at all.
+// TestSlowReaderIsNotTimedOut checks that the write timeout applies only to a peer that makes no progress.
 func TestSlowReaderIsNotTimedOut(t *testing.T) {
 	a, b := pair(t, "tcp")
-	const limit = time.Second // and a busy machine lets the reader stand still for some of it
+	const limit = time.Second // generous, because a busy machine can pause the reader
 	a.SetWriteTimeout(limit)
 	const total = 64 << 20
 	wait := start(t, func() error { return a.WriteRaw(make([]byte, total)) })
@@ -409,7 +409,7 @@ func TestSlowReaderIsNotTimedOut(t *testing.T) {
 	}
 }
 
-func TestCloseEndsWaits(t *testing.T) {
+func TestCloseUnblocksIO(t *testing.T) {
 	for name := range transports {
 		t.Run(name, func(t *testing.T) {
 			a, b := pair(t, name)
@@ -430,7 +430,7 @@ func TestCloseEndsWaits(t *testing.T) {
 					}
 				}
 			}()
-			// Whatever the two are doing by now, both must come back.
+			// Close must unblock both goroutines, whatever their state.
 			a.Close()
 			b.Close()
 			for range 2 {

@@ -5,38 +5,35 @@ import (
 	"fmt"
 )
 
-// Errors of the framing and of the codecs. They come wrapped with what was being
-// read; compare with errors.Is. After any of them the connection is unusable.
+// Framing and codec errors. They are wrapped with context, so compare them with errors.Is. After any of them the connection is unusable.
 var (
-	// ErrPacketTooLarge: a packet is longer than the limit of the connection.
-	// MySQL's number for it is 1153.
+	// ErrPacketTooLarge indicates that a packet exceeds the connection's limit (MySQL error 1153).
 	ErrPacketTooLarge = errors.New("packet is larger than max_allowed_packet")
-	// ErrSequence: a packet came with a wrong sequence number. MySQL's is 1156.
+	// ErrSequence indicates that a packet has the wrong sequence number (MySQL error 1156).
 	ErrSequence = errors.New("packets out of order")
-	// ErrMalformed: the bytes are not what the protocol allows here.
+	// ErrMalformed indicates that a packet violates the protocol.
 	ErrMalformed = errors.New("malformed packet")
-	// ErrWindowFull: Fill was called although the whole window is unread.
+	// ErrWindowFull indicates that Fill was called while the read window was full of unread bytes.
 	ErrWindowFull = errors.New("read window is full of unread bytes")
-	// ErrWriteTimeout: the peer has not taken any byte for the whole write timeout.
-	ErrWriteTimeout = errors.New("peer does not read what is sent to it")
-	// ErrUnexpectedData: an idle peer has sent bytes that nobody asked for.
+	// ErrWriteTimeout indicates that the peer read no bytes for the whole write timeout.
+	ErrWriteTimeout = errors.New("write timed out: the peer is not reading")
+	// ErrUnexpectedData indicates that the peer sent unsolicited data on an idle connection.
 	ErrUnexpectedData = errors.New("unexpected data on an idle connection")
 )
 
-// RefusedError: there was no memory for a packet. It was read to its end and dropped, so
-// the connection stays usable.
+// RefusedError indicates that the Meter denied the memory for a packet. The packet was read completely and discarded, so the connection remains usable.
 type RefusedError struct {
 	Command byte  // the first byte of the packet
-	Err     error // the meter's reason
+	Err     error // the error from the Meter
 }
 
-// Error says why.
+// Error implements the error interface.
 func (e *RefusedError) Error() string { return "no memory for a packet: " + e.Err.Error() }
 
-// Unwrap returns the meter's reason.
+// Unwrap returns the error from the Meter.
 func (e *RefusedError) Unwrap() error { return e.Err }
 
-// malformed makes an ErrMalformed that names the part.
+// malformed wraps ErrMalformed with the name of the invalid packet or field.
 func malformed(part string) error { return fmt.Errorf("%s: %w", part, ErrMalformed) }
 
 // MySQLError is the content of an ERR packet.

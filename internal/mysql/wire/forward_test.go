@@ -4,8 +4,7 @@ import (
 	"testing"
 )
 
-// forwarder is the gateway's inner loop in its barest form: a client's command goes
-// to a server as it came, the answer comes back undecoded.
+// forwarder is a minimal version of the gateway's inner loop. It forwards a command to the server and relays the response without decoding either.
 type forwarder struct {
 	client, server *Conn
 	scanner        Scanner
@@ -45,17 +44,17 @@ func (f *forwarder) step() error {
 	return nil
 }
 
-// pointSelect is the answer to a point select of sysbench, packet by packet.
+// pointSelect returns the response packets for a sysbench point select.
 func pointSelect() []byte {
-	a := &answer{caps: ClientDeprecateEOF | ClientProtocol41, seq: 1}
+	a := &responseBuilder{caps: ClientDeprecateEOF | ClientProtocol41, seq: 1}
 	a.columns(1)
 	a.row(AppendTextRow(nil, [][]byte{pattern(119)}))
 	a.end(OK{Status: StatusAutocommit})
 	return a.buf
 }
 
-// chain connects client, forwarder and server by sockets; ask makes one query.
-func chain(t testing.TB) (f *forwarder, ask func() error) {
+// chain connects a client, a forwarder and a server with sockets. The returned function runs one query.
+func chain(t testing.TB) (f *forwarder, roundTrip func() error) {
 	clientOut, clientIn := pair(t, "tcp")
 	serverIn, serverOut := pair(t, "tcp")
 	f = &forwarder{client: clientIn, server: serverIn}
@@ -66,7 +65,7 @@ func chain(t testing.TB) (f *forwarder, ask func() error) {
 		if err := clientOut.WriteRaw(command); err != nil {
 			return err
 		}
-		// Everything fits the socket buffers: the ends can take turns on one goroutine.
+		// All data fits in the socket buffers, so one goroutine can drive every endpoint.
 		if err := serverOut.WriteRaw(reply); err != nil {
 			return err
 		}
@@ -88,15 +87,15 @@ func chain(t testing.TB) (f *forwarder, ask func() error) {
 	}
 }
 
-// TestForwardingAllocatesNothing holds the promise of the hot path.
+// TestForwardingAllocatesNothing checks that the hot path does not allocate.
 func TestForwardingAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates, and drops pooled memory at random")
 	}
-	_, ask := chain(t)
+	_, roundTrip := chain(t)
 	var err error
 	allocs := testing.AllocsPerRun(2000, func() {
-		if e := ask(); e != nil {
+		if e := roundTrip(); e != nil {
 			err = e
 		}
 	})
@@ -109,17 +108,17 @@ func TestForwardingAllocatesNothing(t *testing.T) {
 }
 
 func BenchmarkForward(b *testing.B) {
-	_, ask := chain(b)
+	_, roundTrip := chain(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		if err := ask(); err != nil {
+		if err := roundTrip(); err != nil {
 			b.Fatal(err)
 		}
 	}
 }
 
 func BenchmarkScanner(b *testing.B) {
-	a := &answer{caps: ClientDeprecateEOF}
+	a := &responseBuilder{caps: ClientDeprecateEOF}
 	a.columns(3)
 	for range 500 {
 		a.row(AppendTextRow(nil, [][]byte{pattern(8), pattern(20), pattern(60)}))

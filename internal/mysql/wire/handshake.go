@@ -73,9 +73,9 @@ func ParseGreeting(payload []byte) (*Greeting, error) {
 	return g, nil
 }
 
-// HandshakeResponse is a client's answer to the greeting.
+// HandshakeResponse is the client's response to the greeting.
 type HandshakeResponse struct {
-	// Caps is what the client sends; what counts is its intersection with the offer.
+	// Caps is the set of capabilities that the client sends. Only those that the server also offered take effect.
 	Caps      Capability
 	MaxPacket uint32
 	Charset   uint8
@@ -86,7 +86,7 @@ type HandshakeResponse struct {
 	Attrs     map[string]string
 }
 
-// AppendSSLRequest appends the payload that asks for TLS: the head of a response.
+// AppendSSLRequest appends an SSLRequest payload, which is the fixed-size prefix of a handshake response.
 func AppendSSLRequest(dst []byte, h *HandshakeResponse) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(h.Caps))
 	dst = binary.LittleEndian.AppendUint32(dst, h.MaxPacket)
@@ -123,9 +123,7 @@ func AppendHandshakeResponse(dst []byte, h *HandshakeResponse) []byte {
 
 const sslRequestLen = 32
 
-// ParseHandshakeResponse reads a client's answer to a greeting that offered caps.
-// Its Caps are those sent AND offered. partial: the client asks for TLS, and sends
-// the whole answer after it.
+// ParseHandshakeResponse parses the client's response to a greeting. The returned Caps is the intersection of the client's capabilities and offered. If partial is true, the packet is an SSLRequest and the full response follows the TLS handshake.
 func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeResponse, partial bool, err error) {
 	r := reader{p: payload}
 	sent := Capability(r.u32())
@@ -161,8 +159,7 @@ func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeRes
 	return h, false, nil
 }
 
-// parseLoginTail reads database, plugin and attributes. Old clients end before
-// fields that they have announced: what is missing is empty.
+// parseLoginTail reads the database, plugin and attributes. Old clients omit trailing fields even though they set the capability. Omitted fields are left empty.
 func parseLoginTail(r *reader, h *HandshakeResponse) {
 	if h.Caps.Has(ClientConnectWithDB) && len(r.p) > 0 {
 		h.Database = string(r.zeroString())
@@ -175,7 +172,7 @@ func parseLoginTail(r *reader, h *HandshakeResponse) {
 	}
 }
 
-// lastString takes a string whose final zero may be missing.
+// lastString reads a string whose NUL terminator may be missing.
 func lastString(r *reader) string {
 	for _, b := range r.p {
 		if b == 0 {
@@ -185,8 +182,7 @@ func lastString(r *reader) string {
 	return string(r.rest())
 }
 
-// maxAttrs limits the connection attributes that are kept of a client: MySQL's own
-// clients send about ten.
+// maxAttrs limits the number of connection attributes stored per client. MySQL's clients send about ten.
 const maxAttrs = 128
 
 func parseAttrs(r *reader) map[string]string {
@@ -240,8 +236,7 @@ func ParseAuthSwitch(payload []byte) (plugin string, nonce []byte, err error) {
 	return plugin, append([]byte(nil), nonce...), nil
 }
 
-// AppendChangeUser appends the payload of COM_CHANGE_USER, h.Auth being the answer
-// to the connection's first nonce.
+// AppendChangeUser appends a COM_CHANGE_USER payload. h.Auth is the response to the nonce from the initial handshake.
 func AppendChangeUser(dst []byte, h *HandshakeResponse) []byte {
 	dst = append(dst, ComChangeUser)
 	dst = append(append(dst, h.User...), 0)
@@ -257,7 +252,7 @@ func AppendChangeUser(dst []byte, h *HandshakeResponse) []byte {
 	return dst
 }
 
-// ParseChangeUser reads COM_CHANGE_USER on a connection that speaks caps.
+// ParseChangeUser parses COM_CHANGE_USER using the negotiated capabilities caps.
 func ParseChangeUser(payload []byte, caps Capability) (*HandshakeResponse, error) {
 	r := reader{p: payload}
 	h := &HandshakeResponse{Caps: caps}

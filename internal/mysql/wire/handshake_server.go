@@ -12,54 +12,47 @@ import (
 	"time"
 )
 
-// ServerConfig is how a server greets and admits clients. It may be shared by any
-// number of connections and must not change while it is.
+// ServerConfig configures the server side of the handshake. Any number of connections may share it. It must not be modified while in use.
 type ServerConfig struct {
 	// Version is the version string that clients see.
 	Version string
-	// Caps are the capabilities offered. Leave ClientMySQL out to be a MariaDB.
-	// ClientCompress offers compression by zlib. Zstandard, TLS without TLS, and
-	// multi-factor logins are never offered.
+	// Caps is the set of capabilities to offer. Omit ClientMySQL to identify as MariaDB. ClientCompress offers zlib compression. Zstandard and multi-factor authentication are never offered, and ClientSSL is offered only if TLS is set.
 	Caps    Capability
 	Charset uint8
-	Status  uint16 // of the greeting and the final OK; 0 means StatusAutocommit
+	Status  uint16 // for the greeting and the final OK; 0 means StatusAutocommit
 	// DefaultAuth is the plugin announced: PluginNative or PluginSHA2 (the default).
 	DefaultAuth string
-	// TLS, if set, is offered to clients; RequireTLS refuses those who do without it.
+	// TLS, if set, is offered to clients. RequireTLS rejects clients that do not use it.
 	TLS        *tls.Config
 	RequireTLS bool
-	// RSAKey lets clients without TLS send the clear password that the full exchange
-	// of caching_sha2_password needs.
+	// RSAKey lets clients without TLS encrypt their password for caching_sha2_password full authentication.
 	RSAKey *rsa.PrivateKey
-	// AllowCleartextOverUnix accepts clear passwords over Unix sockets in that exchange.
+	// AllowCleartextOverUnix accepts cleartext passwords over Unix sockets during full authentication.
 	AllowCleartextOverUnix bool
 	Auth                   Accounts
-	// Admit, if set, is asked after the password was right and before the client is
-	// told so: an unknown database, too many connections. An error that is a
-	// *MySQLError goes to the client as it is.
+	// Admit, if set, is called after the password is verified and before the OK packet is sent. It can reject the login, for example for an unknown database or too many connections. A *MySQLError is sent to the client unchanged.
 	Admit func(*Login) error
 	// HandshakeTimeout limits the whole handshake; 0 means 10 s.
 	HandshakeTimeout time.Duration
 }
 
-// Login is a client that was admitted.
+// Login describes an authenticated client.
 type Login struct {
 	User, Database string
-	Caps           Capability // offered AND sent: what the connection speaks
+	Caps           Capability // negotiated capabilities
 	Charset        uint8
 	Attrs          map[string]string
-	MaxPacket      uint32 // what the client says it can take, in bytes
+	MaxPacket      uint32 // the client's maximum packet size in bytes
 	TLS            bool
-	Plugin         string // by which the client was admitted
+	Plugin         string // the plugin that authenticated the client
 
-	nonce []byte // of the greeting; clients without plugins use it again
+	nonce []byte // from the greeting; reused by clients without plugin support
 	unix  bool   // the client came over a Unix socket
 }
 
 const (
 	defaultHandshakeTimeout = 10 * time.Second
-	// maxHandshakePacket limits packets before the login: names and a response take
-	// hundreds of bytes, attributes 64 KiB at the most.
+	// maxHandshakePacket limits the packet size before login. Names and the auth response need a few hundred bytes, and attributes at most 64 KiB.
 	maxHandshakePacket = 72 << 10
 
 	errnoHandshake    = 1043
@@ -68,7 +61,7 @@ const (
 	errnoNeedTLS      = 3159
 )
 
-// neverOffered are the capabilities that this package does not speak as a server.
+// neverOffered is the set of capabilities that is removed from ServerConfig.Caps.
 const neverOffered = ClientZstd | ClientMultiFactor | ClientCapabilityExtension |
 	ClientSSL | ClientVerifyServerCert
 
@@ -98,11 +91,9 @@ func (cfg *ServerConfig) status() uint16 {
 	return cfg.Status
 }
 
-// ServerHandshake greets a client and lets it log in. It sends the final OK or ERR
-// itself. The returned Conn is the one to go on with: c, or one with TLS or
-// compression below the packets; it is never nil, and the caller closes it. A client whose password is wrong, whose
-// user does not exist, or that cfg.Admit refuses gets the *MySQLError that is
-// returned; unknown users take part in the same exchange as known ones.
+// ServerHandshake greets and authenticates a client, and sends the final OK or ERR packet. The returned Conn replaces c: it is either c itself or a wrapper that adds TLS or compression. It is never nil, and the caller must close it.
+//
+// If the password is wrong, the user does not exist or cfg.Admit rejects the login, ServerHandshake returns the *MySQLError that it sent to the client. Unknown users go through the same exchange as known users.
 func ServerHandshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error) {
 	limit := c.MaxPacket()
 	timeout := cfg.HandshakeTimeout
@@ -154,7 +145,7 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 		}
 	}
 	if err == nil && partial {
-		err = malformed("handshake response: TLS asked for twice")
+		err = malformed("handshake response: duplicate TLS request")
 	}
 	if err != nil {
 		return nil, c, badHandshake(c, err)
@@ -167,16 +158,14 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 		User: h.User, Database: h.Database, Caps: h.Caps, Charset: h.Charset,
 		Attrs: h.Attrs, MaxPacket: h.MaxPacket, TLS: isTLS, nonce: nonce, unix: unix,
 	}
-	x := exchange{c: c, cfg: cfg, login: login, nonce: nonce, response: h.Auth, offered: h.Plugin}
+	x := authExchange{c: c, cfg: cfg, login: login, nonce: nonce, response: h.Auth, offered: h.Plugin}
 	if h.Plugin == "" {
 		x.offered = PluginNative
 	}
 	return login, c, x.run()
 }
 
-// ServerChangeUser answers COM_CHANGE_USER, whose payload it is given, with the
-// final OK or ERR. After an error the session must end, as in MySQL. The new Login
-// speaks the capabilities of prev.
+// ServerChangeUser handles a COM_CHANGE_USER payload and sends the final OK or ERR packet. After an error the caller must close the session, as MySQL does. The new Login keeps the capabilities of prev.
 func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (*Login, error) {
 	h, err := ParseChangeUser(payload, prev.Caps)
 	if err != nil {
@@ -186,9 +175,9 @@ func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (
 		User: h.User, Database: h.Database, Caps: prev.Caps, Charset: h.Charset,
 		Attrs: h.Attrs, MaxPacket: prev.MaxPacket, TLS: prev.TLS, nonce: prev.nonce, unix: prev.unix,
 	}
-	x := exchange{c: c, cfg: cfg, login: login, nonce: prev.nonce, response: h.Auth, offered: h.Plugin}
+	x := authExchange{c: c, cfg: cfg, login: login, nonce: prev.nonce, response: h.Auth, offered: h.Plugin}
 	if prev.Caps.Has(ClientPluginAuth) {
-		// A nonce is used once: ask for a new answer, as the servers do.
+		// A nonce must not be reused, so issue a new challenge as the server does.
 		x.offered, x.stale = h.Plugin, true
 	} else {
 		x.offered = PluginNative
@@ -199,28 +188,27 @@ func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (
 	return login, nil
 }
 
-// exchange is one run of authentication.
-type exchange struct {
+// authExchange is the state of one authentication attempt.
+type authExchange struct {
 	c        *Conn
 	cfg      *ServerConfig
 	login    *Login
 	nonce    []byte
 	response []byte
-	offered  string // the client's plugin, of which response is
-	stale    bool   // the response answers a nonce that was used before
+	offered  string // the client plugin that produced response
+	stale    bool   // response was computed from a previously used nonce
 }
 
 // run verifies the client and sends the last packet.
-func (x *exchange) run() error {
+func (x *authExchange) run() error {
 	account, known := x.cfg.Auth.Account(x.login.User)
 	if !known {
-		// Hashes that no password has: the exchange goes on as for any user.
+		// Use random hashes that match no password, so that the exchange proceeds as it does for a known user.
 		account = Account{NativeHash: newNonce(20), SHA2Hash: newNonce(32), Ed25519Key: newNonce(32)}
 	}
-	plugin := x.choose(&account)
-	if x.blank() && !account.empty() && x.offered != x.cfg.plugin() {
-		// A client that does not know the announced plugin offers one of its own, and
-		// keeps its answer back until it is asked by that plugin.
+	plugin := x.choosePlugin(&account)
+	if x.emptyResponse() && !account.empty() && x.offered != x.cfg.plugin() {
+		// A client that does not support the announced plugin names another one and sends an empty response. It waits for an auth switch request for that plugin.
 		x.stale = true
 	}
 	if plugin != x.offered || x.stale || plugin == PluginEd25519 {
@@ -244,41 +232,39 @@ func (x *exchange) run() error {
 	return x.c.send(AppendOK(nil, OK{Status: x.cfg.status()}, x.login.Caps, false))
 }
 
-// choose picks the plugin for an account.
-func (x *exchange) choose(a *Account) string {
+// choosePlugin picks the plugin for an account.
+func (x *authExchange) choosePlugin(a *Account) string {
 	if a.Plugin != "" {
 		return a.Plugin
 	}
-	if a.fits(x.offered) {
+	if a.supportsPlugin(x.offered) {
 		return x.offered
 	}
-	// No hash for the client's plugin; but a clear password can be compared with any.
+	// The account has no hash for the client's plugin, but a cleartext password can be checked against any hash.
 	if x.offered == PluginSHA2 && (x.secure() || x.cfg.RSAKey != nil && x.lacksNative()) {
 		return PluginSHA2
 	}
 	for _, p := range [...]string{x.cfg.plugin(), PluginSHA2, PluginNative, PluginEd25519} {
-		if a.fits(p) {
+		if a.supportsPlugin(p) {
 			return p
 		}
 	}
 	return x.cfg.plugin()
 }
 
-// lacksNative says whether the client cannot speak mysql_native_password: MySQL's
-// own library from 9.0 on. Others may refuse to send a password under a key that
-// they do not know, so they are not asked to unless they must.
-func (x *exchange) lacksNative() bool {
+// lacksNative reports whether the client lacks mysql_native_password, as libmysql 9.0 and later do. Other clients may refuse to encrypt a password with an unknown public key, so the server avoids RSA authentication for them when it can.
+func (x *authExchange) lacksNative() bool {
 	major, _, _ := strings.Cut(x.login.Attrs["_client_version"], ".")
 	n, err := strconv.Atoi(major)
 	return x.login.Attrs["_client_name"] == "libmysql" && err == nil && n >= 9
 }
 
-// secure says whether a clear password may be sent.
-func (x *exchange) secure() bool {
+// secure reports whether the transport permits a cleartext password.
+func (x *authExchange) secure() bool {
 	return x.login.TLS || x.login.unix && x.cfg.AllowCleartextOverUnix
 }
 
-func (x *exchange) switchTo(plugin string) error {
+func (x *authExchange) switchTo(plugin string) error {
 	if !x.login.Caps.Has(ClientPluginAuth) {
 		if plugin == PluginNative {
 			return nil
@@ -297,9 +283,8 @@ func (x *exchange) switchTo(plugin string) error {
 	return x.read()
 }
 
-// read takes the client's next packet as its response. The bytes are copied: they
-// outlive the packet's buffer.
-func (x *exchange) read() error {
+// read stores the client's next packet as the response. It copies the bytes because they outlive the read buffer.
+func (x *authExchange) read() error {
 	p, err := x.c.ReadPacket()
 	if err != nil {
 		return badHandshake(x.c, err)
@@ -308,15 +293,15 @@ func (x *exchange) read() error {
 	return nil
 }
 
-// blank says whether the response is that of an empty password.
-func (x *exchange) blank() bool {
+// emptyResponse reports whether the response represents an empty password.
+func (x *authExchange) emptyResponse() bool {
 	return len(x.response) == 0 || len(x.response) == 1 && x.response[0] == 0
 }
 
-// verify says whether the response proves the password.
-func (x *exchange) verify(a *Account, plugin string) (bool, error) {
-	if x.blank() || a.empty() {
-		return x.blank() && a.empty(), nil
+// verify reports whether the response proves that the client knows the password.
+func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
+	if x.emptyResponse() || a.empty() {
+		return x.emptyResponse() && a.empty(), nil
 	}
 	switch plugin {
 	case PluginNative:
@@ -325,7 +310,7 @@ func (x *exchange) verify(a *Account, plugin string) (bool, error) {
 		return checkEd25519(x.response, x.nonce, a.Ed25519Key), nil
 	case PluginSHA2:
 		if len(a.SHA2Hash) == 0 {
-			return x.full(a)
+			return x.fullAuth(a)
 		}
 		if !checkSHA2(x.response, x.nonce, a.SHA2Hash) {
 			return false, nil
@@ -335,9 +320,8 @@ func (x *exchange) verify(a *Account, plugin string) (bool, error) {
 	return false, nil
 }
 
-// full runs the full exchange of caching_sha2_password: the client sends its clear
-// password, under TLS, over a Unix socket, or encrypted with our RSA key.
-func (x *exchange) full(a *Account) (bool, error) {
+// fullAuth performs caching_sha2_password full authentication. The client sends its password over TLS, over a Unix socket, or encrypted with the server's RSA key.
+func (x *authExchange) fullAuth(a *Account) (bool, error) {
 	if err := x.c.send([]byte{packetMore, 4}); err != nil {
 		return false, err
 	}
@@ -368,12 +352,12 @@ func (x *exchange) full(a *Account) (bool, error) {
 	}
 	plain, err := decryptPassword(x.response, x.nonce, x.cfg.RSAKey)
 	if err != nil || len(plain) == 0 || plain[len(plain)-1] != 0 {
-		return false, nil // bytes that do not decrypt are a wrong password
+		return false, nil // treat a decryption failure as a wrong password
 	}
 	return a.matches(plain[:len(plain)-1]), nil
 }
 
-func (x *exchange) denied() *MySQLError {
+func (x *authExchange) denied() *MySQLError {
 	host := "localhost"
 	if addr, ok := x.c.NetConn().RemoteAddr().(*net.TCPAddr); ok {
 		host = addr.IP.String()
@@ -386,7 +370,7 @@ func (x *exchange) denied() *MySQLError {
 		fmt.Sprintf("Access denied for user '%s'@'%s' (using password: %s)", x.login.User, host, using)}
 }
 
-// send writes one packet at once.
+// send writes one packet and flushes it.
 func (c *Conn) send(payload []byte) error {
 	if err := c.WritePacket(payload); err != nil {
 		return err
@@ -397,20 +381,20 @@ func (c *Conn) send(payload []byte) error {
 // refuse sends e and returns it.
 func (c *Conn) refuse(e *MySQLError) error {
 	if err := c.send(AppendErr(nil, e)); err != nil {
-		return fmt.Errorf("%w (and the client could not be told: %w)", e, err)
+		return fmt.Errorf("%w (sending the error to the client also failed: %w)", e, err)
 	}
 	return e
 }
 
-// badHandshake tells the client, where it makes sense, why a login ends.
+// badHandshake wraps a handshake error. For protocol violations it also sends "Bad handshake" to the client.
 func badHandshake(c *Conn, err error) error {
 	if errors.Is(err, ErrMalformed) || errors.Is(err, ErrSequence) || errors.Is(err, ErrPacketTooLarge) {
 		if e := c.send(AppendErr(nil, &MySQLError{errnoHandshake, "08S01", "Bad handshake"})); e != nil {
-			return fmt.Errorf("bad handshake: %w (and the client could not be told: %w)", err, e)
+			return fmt.Errorf("bad handshake: %w (sending the error to the client also failed: %w)", err, e)
 		}
 	}
 	if errors.Is(err, io.EOF) {
-		return fmt.Errorf("client went away during the handshake: %w", err)
+		return fmt.Errorf("client disconnected during the handshake: %w", err)
 	}
 	return fmt.Errorf("handshake: %w", err)
 }

@@ -6,16 +6,13 @@ import (
 	"io"
 )
 
-// ErrSource: the reader of a LOCAL INFILE failed, not the connection. The server
-// must not be told that the file is complete: close the connection.
+// ErrSource indicates that reading the LOCAL INFILE data failed, as opposed to a connection failure. The caller must close the connection so that the server does not treat the file as complete.
 var ErrSource = errors.New("reading the source of LOAD DATA LOCAL failed")
 
-// infileChunk is the size of the packets that a file is sent in, as big as what a
-// write takes at once.
+// infileChunk is the payload size of file packets. With its header, a packet fills one large write.
 const infileChunk = largeWindow - headerLen
 
-// SendFile is the client's side of LOCAL INFILE: it sends r in packets and then the
-// empty one. The sequence goes on from the server's request.
+// SendFile implements the client side of LOCAL INFILE. It sends the content of r followed by an empty packet. Sequence numbers continue from the server's request.
 func (c *Conn) SendFile(r io.Reader) error {
 	b := takeLarge()
 	defer b.free()

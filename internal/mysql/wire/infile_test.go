@@ -30,7 +30,7 @@ func TestSendFile(t *testing.T) {
 			got = append(got, p...)
 		}
 		if !bytes.Equal(got, data) {
-			t.Errorf("%d bytes: %d came", n, len(got))
+			t.Errorf("sent %d bytes, received %d", n, len(got))
 		}
 		wait()
 	}
@@ -45,8 +45,7 @@ type failing struct{ err error }
 
 func (f failing) Read([]byte) (int, error) { return 0, f.err }
 
-// TestIdleConnectionsAreSmall: thousands of sessions that wait must cost next to
-// nothing.
+// TestIdleConnectionsAreSmall checks that an idle session uses very little memory, because a gateway has thousands of them.
 func TestIdleConnectionsAreSmall(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector keeps memory of its own")
@@ -84,7 +83,7 @@ func TestIdleConnectionsAreSmall(t *testing.T) {
 		}
 		<-ready
 	}
-	// Both ends are ours, so a session's share is half of what each pair costs.
+	// Both ends are in this process, so one session accounts for half of each pair's memory.
 	if per := (heap() - before) / (2 * sessions); per > limit {
 		t.Errorf("%d bytes for an idle connection, its goroutine included; %d are allowed", per, limit)
 	}

@@ -19,14 +19,12 @@ func AppendLenencInt(dst []byte, n uint64) []byte {
 	}
 }
 
-// AppendLenencString appends s with its length before it.
+// AppendLenencString appends s as a length-encoded string.
 func AppendLenencString[T string | []byte](dst []byte, s T) []byte {
 	return append(AppendLenencInt(dst, uint64(len(s))), s...)
 }
 
-// LenencInt reads a length-encoded integer and says how many bytes it took; 0
-// bytes: p is too short or begins with no such integer. The byte 0xfb (NULL where
-// a string may stand) is no integer.
+// LenencInt decodes a length-encoded integer and returns its value and encoded size. The size is 0 if p is too short or does not start with such an integer. The NULL marker 0xfb is not an integer.
 func LenencInt(p []byte) (v uint64, size int) {
 	if len(p) == 0 {
 		return 0, 0
@@ -44,8 +42,7 @@ func LenencInt(p []byte) (v uint64, size int) {
 	return 0, 0
 }
 
-// reader takes fields from a packet. After the first field that is not there it
-// returns zero values, and bad stays set: callers check once, at the end.
+// reader decodes fields from a packet. After the first missing field it sets bad and returns zero values, so callers need to check only once, at the end.
 type reader struct {
 	p   []byte
 	bad bool
@@ -103,7 +100,7 @@ func (r *reader) lenencBytes() []byte {
 	return r.bytes(int(n))
 }
 
-// zeroString takes a string that ends with a zero byte.
+// zeroString reads a NUL-terminated string.
 func (r *reader) zeroString() []byte {
 	for i, b := range r.p {
 		if b == 0 {
@@ -116,7 +113,7 @@ func (r *reader) zeroString() []byte {
 	return nil
 }
 
-// rest takes all that is left.
+// rest consumes and returns the remaining bytes.
 func (r *reader) rest() []byte {
 	b := r.p
 	r.p = nil

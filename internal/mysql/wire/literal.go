@@ -7,13 +7,9 @@ import (
 	"unicode/utf8"
 )
 
-// AppendSQL appends the parameter as an SQL literal. noBackslash says that the
-// session's sql_mode has NO_BACKSLASH_ESCAPES. Bytes that are not UTF-8, and values
-// of the blob types, get the introducer _binary.
+// AppendSQL appends the parameter as an SQL literal. Set noBackslash if the session's sql_mode includes NO_BACKSLASH_ESCAPES. Blob values and invalid UTF-8 get the _binary introducer.
 //
-// It is for sessions whose character_set_client is utf8mb4, utf8mb3, latin1, ascii
-// or binary. Where a multi-byte character may contain the byte of a backslash or a
-// quote (gbk, sjis, big5, cp932, gb18030) quoting is not safe: use AppendHex there.
+// The session's character_set_client must be utf8mb4, utf8mb3, latin1, ascii or binary. Quoting is unsafe if a multibyte character can contain a backslash or quote byte (gbk, sjis, big5, cp932, gb18030). Use AppendHex for those character sets.
 func (p *Param) AppendSQL(dst []byte, noBackslash bool) ([]byte, error) {
 	if p.Null || p.Type == TypeNull {
 		return append(dst, "NULL"...), nil
@@ -43,8 +39,7 @@ func (p *Param) AppendSQL(dst []byte, noBackslash bool) ([]byte, error) {
 	return AppendQuoted(dst, p.Raw, noBackslash), nil
 }
 
-// AppendHex appends a string parameter as a hexadecimal literal after an
-// introducer, such as "_gbk"; all other values as AppendSQL does.
+// AppendHex appends a string parameter as a hexadecimal literal with an introducer such as "_gbk". For other types it behaves like AppendSQL.
 func (p *Param) AppendHex(dst []byte, introducer string) ([]byte, error) {
 	if p.Null || valueSize(p.Type) != 0 || isTemporal(p.Type) {
 		return p.AppendSQL(dst, true)
@@ -57,11 +52,10 @@ func (p *Param) AppendHex(dst []byte, introducer string) ([]byte, error) {
 	return append(dst, '\''), nil
 }
 
-// IsBytes says whether Raw is the value as it is: a string's bytes, and not the binary form of a number or a time.
+// IsBytes reports whether Raw contains string bytes rather than a binary-encoded number or time.
 func (p *Param) IsBytes() bool { return !p.Null && valueSize(p.Type) == 0 && !isTemporal(p.Type) }
 
-// AppendText appends the value as the text that it has in a text row; nothing for
-// NULL.
+// AppendText appends the value in text protocol format. It appends nothing for NULL.
 func (p *Param) AppendText(dst []byte) ([]byte, error) {
 	if p.Null || p.Type == TypeNull {
 		return dst, nil
@@ -84,8 +78,7 @@ func (p *Param) AppendText(dst []byte) ([]byte, error) {
 	return out, nil
 }
 
-// Int returns an integer parameter's value: as bits, to be taken as an int64 unless
-// Unsigned. ok is false if the parameter is no integer.
+// Int returns the value of an integer parameter. Convert it to int64 unless p.Unsigned is set. ok is false if the parameter is not an integer.
 func (p *Param) Int() (v uint64, ok bool) {
 	switch p.Type {
 	case TypeTiny, TypeShort, TypeYear, TypeLong, TypeInt24, TypeLongLong:
@@ -112,8 +105,7 @@ func (p *Param) Float() (v float64, ok bool) {
 	return 0, false
 }
 
-// maxExactFloat is the number up to which a double without fraction is printed as
-// an integer, exactly.
+// maxExactFloat is the largest magnitude at which an integral double is formatted as an exact integer.
 const maxExactFloat = 1 << 53
 
 func (p *Param) appendNumber(dst []byte) []byte {
@@ -126,10 +118,9 @@ func (p *Param) appendNumber(dst []byte) []byte {
 	v, _ := p.Float()
 	switch {
 	case math.IsNaN(v) || math.IsInf(v, 0):
-		return append(dst, "NULL"...) // what the servers make of them
+		return append(dst, "NULL"...) // matches the server's behavior
 	case v == math.Trunc(v) && math.Abs(v) <= maxExactFloat:
-		// Clients that know only doubles send integers so, also where the grammar wants
-		// an integer: LIMIT.
+		// Clients whose only numeric type is double send integers this way, even where the grammar requires an integer, as in LIMIT.
 		return strconv.AppendInt(dst, int64(v), 10)
 	case p.Type == TypeFloat:
 		return strconv.AppendFloat(dst, v, 'e', -1, 32)
@@ -137,7 +128,7 @@ func (p *Param) appendNumber(dst []byte) []byte {
 	return strconv.AppendFloat(dst, v, 'e', -1, 64) // the exponent makes it a double, not a decimal
 }
 
-// isNumber says whether v can stand in a statement as a decimal number.
+// isNumber reports whether v is a valid SQL decimal literal.
 func isNumber(v []byte) bool {
 	i, digits, points := 0, 0, 0
 	if len(v) > 0 && (v[0] == '-' || v[0] == '+') {
@@ -177,7 +168,7 @@ func AppendQuoted(dst, s []byte, noBackslash bool) []byte {
 	return append(dst, '\'')
 }
 
-// Params for those who bind values themselves.
+// Param constructors for callers that bind their own values.
 
 // IntParam binds a signed integer.
 func IntParam(v int64) Param {
@@ -197,7 +188,7 @@ func FloatParam(v float64) Param {
 // TextParam binds a string in the connection's character set.
 func TextParam(s string) Param { return Param{Type: TypeVarString, Raw: []byte(s)} }
 
-// BlobParam binds bytes, which are kept.
+// BlobParam binds b as a blob without copying it.
 func BlobParam(b []byte) Param { return Param{Type: TypeBlob, Raw: b} }
 
 // NullParam binds NULL.

@@ -1,28 +1,23 @@
 package wire
 
-// Meter decides about the memory of big packets.
+// Meter accounts for and limits the memory used by large packets.
 type Meter interface {
-	// Claim asks for n bytes more, and may wait for them. An error refuses the packet.
-	Claim(n int) error
-	// Release gives n bytes back. It does not wait.
+	// Reserve reserves n more bytes and may block until they are available. An error rejects the packet.
+	Reserve(n int) error
+	// Release releases n reserved bytes. It does not block.
 	Release(n int)
 }
 
 const (
-	// meterFrom is how much of a packet may be in memory without asking. Fewer bytes
-	// than that are bounded well enough by the number of connections.
-	meterFrom = 256 << 10
-	// multiChunk is what is claimed for a packet of several chunks, whose header does
-	// not tell its size: max_allowed_packet of most servers. More is claimed as it comes.
-	multiChunk = 64 << 20
-	// sendRate is the bytes per second that a peer must send in the middle of a packet
-	// for which memory was claimed, or else it counts as stalled.
-	sendRate = 256 << 10
+	// maxUnmeteredBytes is the packet size up to which no reservation is needed. The connection limit sufficiently bounds the memory used by smaller packets.
+	maxUnmeteredBytes = 256 << 10
+	// multiChunkReservation is the initial reservation for a multi-chunk packet, whose total size is not in its header. It equals max_allowed_packet on most servers. More is reserved as data arrives.
+	multiChunkReservation = 64 << 20
+	// minSendRate is the minimum rate, in bytes per second, at which a peer must send a packet that has a reservation. A slower peer counts as stalled.
+	minSendRate = 256 << 10
 )
 
-// SetMeter has m asked for the memory of packets from now on; nil asks nobody. Memory
-// that the meter before had granted is given back and dropped: slices returned by reads
-// are invalid afterwards.
+// SetMeter sets the Meter for subsequent packets; nil disables metering. It frees any memory reserved from the previous Meter, which invalidates the slices returned by earlier reads.
 func (c *Conn) SetMeter(m Meter) {
 	if c.metered > 0 {
 		c.dropBig()
@@ -30,10 +25,10 @@ func (c *Conn) SetMeter(m Meter) {
 	c.meter = m
 }
 
-// growBig moves a big packet into size bytes of memory.
+// growBig grows the large-packet buffer to size bytes.
 func (c *Conn) growBig(size, announced int) error {
-	if want := max(size, announced); c.meter != nil && size > meterFrom && size > c.metered {
-		if err := c.meter.Claim(want - c.metered); err != nil {
+	if want := max(size, announced); c.meter != nil && size > maxUnmeteredBytes && size > c.metered {
+		if err := c.meter.Reserve(want - c.metered); err != nil {
 			c.dropBig()
 			return err
 		}
@@ -45,15 +40,15 @@ func (c *Conn) growBig(size, announced int) error {
 	return nil
 }
 
-// fitMeter gives back what a packet that was read did not need.
-func (c *Conn) fitMeter() {
+// releaseSurplus releases the unused part of the reservation after a packet has been read.
+func (c *Conn) releaseSurplus() {
 	if surplus := c.metered - cap(c.big); surplus > 0 {
 		c.meter.Release(surplus)
 		c.metered -= surplus
 	}
 }
 
-// dropBig lets go of the memory of big packets.
+// dropBig frees the large-packet buffer and its reservation.
 func (c *Conn) dropBig() {
 	c.big = nil
 	if c.metered > 0 {

@@ -8,44 +8,44 @@ import (
 	"time"
 )
 
-// allowance is a Meter with a limit.
-type allowance struct{ limit, held, most int }
+// limitedMeter is a Meter with a fixed limit.
+type limitedMeter struct{ limit, inUse, peak int }
 
-var errAllowance = errors.New("too much")
+var errOverLimit = errors.New("too much")
 
-func (a *allowance) Claim(n int) error {
-	if a.held+n > a.limit {
-		return errAllowance
+func (a *limitedMeter) Reserve(n int) error {
+	if a.inUse+n > a.limit {
+		return errOverLimit
 	}
-	a.held += n
-	a.most = max(a.most, a.held)
+	a.inUse += n
+	a.peak = max(a.peak, a.inUse)
 	return nil
 }
 
-func (a *allowance) Release(n int) { a.held -= n }
+func (a *limitedMeter) Release(n int) { a.inUse -= n }
 
 func TestMeter(t *testing.T) {
 	const mib = 1 << 20
 	for _, c := range []struct {
 		name         string
 		size, limit  int
-		claimed      int // while it is read
-		held         int // afterwards
+		reserved     int // peak during the read
+		held         int // after the read
 		refused, big bool
 	}{
 		{name: "small", size: 100_000, limit: 0},
-		{name: "below the measure", size: meterFrom - headerLen, limit: 0},
-		{name: "one chunk", size: 3 * mib, limit: 8 * mib, claimed: 3 * mib, held: 3 * mib},
-		{name: "several chunks", size: 40 * mib, limit: 64 * mib, claimed: multiChunk, held: 40 * mib},
-		{name: "more than expected", size: 70 * mib, limit: 80 * mib, claimed: 70 * mib, held: 70 * mib},
+		{name: "below the metering threshold", size: maxUnmeteredBytes - headerLen, limit: 0},
+		{name: "one chunk", size: 3 * mib, limit: 8 * mib, reserved: 3 * mib, held: 3 * mib},
+		{name: "several chunks", size: 40 * mib, limit: 64 * mib, reserved: multiChunkReservation, held: 40 * mib},
+		{name: "more than expected", size: 70 * mib, limit: 80 * mib, reserved: 70 * mib, held: 70 * mib},
 		{name: "refused", size: 3 * mib, limit: 2 * mib, refused: true},
 		{name: "refused in several chunks", size: 40 * mib, limit: 63 * mib, refused: true},
-		{name: "refused late", size: 70 * mib, limit: 66 * mib, claimed: multiChunk, refused: true},
+		{name: "refused late", size: 70 * mib, limit: 66 * mib, reserved: multiChunkReservation, refused: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			near, far := tcpPair(t)
 			r, w := NewConn(near, 100*mib), NewConn(far, 0)
-			m := &allowance{limit: c.limit}
+			m := &limitedMeter{limit: c.limit}
 			r.SetMeter(m)
 			payload := bytes.Repeat([]byte{7}, c.size)
 			payload[0] = ComQuery
@@ -59,25 +59,25 @@ func TestMeter(t *testing.T) {
 			}()
 			got, _, err := r.ReadCommand()
 			var refused *RefusedError
-			if errors.As(err, &refused) != c.refused || err != nil && !errors.Is(err, errAllowance) {
+			if errors.As(err, &refused) != c.refused || err != nil && !errors.Is(err, errOverLimit) {
 				t.Fatalf("got %v", err)
 			}
 			if c.refused && refused.Command != ComQuery {
 				t.Errorf("the refused command is %d", refused.Command)
 			}
 			if err == nil && !bytes.Equal(got, payload) {
-				t.Errorf("%d other bytes", len(got))
+				t.Errorf("payload differs (%d bytes)", len(got))
 			}
 			const headers = 5 * headerLen
-			if m.most < c.claimed || m.most > c.claimed+headers || m.held < c.held || m.held > c.held+headers {
-				t.Errorf("%d bytes were claimed and %d held, want %d and %d", m.most, m.held, c.claimed, c.held)
+			if m.peak < c.reserved || m.peak > c.reserved+headers || m.inUse < c.held || m.inUse > c.held+headers {
+				t.Errorf("%d bytes were reserved and %d retained, want %d and %d", m.peak, m.inUse, c.reserved, c.held)
 			}
-			// The connection is in step again.
+			// The connection must still be in sync.
 			if got, _, err = r.ReadCommand(); err != nil || len(got) != 1 || got[0] != ComPing {
 				t.Errorf("the next command: %v, %v", got, err)
 			}
-			if m.held != 0 {
-				t.Errorf("%d bytes are held between commands", m.held)
+			if m.inUse != 0 {
+				t.Errorf("%d bytes are held between commands", m.inUse)
 			}
 			if err := <-sent; err != nil {
 				t.Error(err)
@@ -86,7 +86,7 @@ func TestMeter(t *testing.T) {
 	}
 }
 
-// TestWriteCommand: parts give the same bytes as a payload in one piece.
+// TestWriteCommand checks that a body written in parts arrives as one contiguous payload.
 func TestWriteCommand(t *testing.T) {
 	for _, size := range []int{0, 1, smallWindow - 6, smallWindow, maxChunk - 2, maxChunk - 1, maxChunk, 2*maxChunk - 1} {
 		near, far := tcpPair(t)
@@ -104,8 +104,8 @@ func TestWriteCommand(t *testing.T) {
 	}
 }
 
-// within waits for a condition.
-func within(t *testing.T, what string, is func() bool) {
+// eventually waits for a condition and fails the test on timeout.
+func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
@@ -130,7 +130,7 @@ func TestStalled(t *testing.T) {
 			w.SetWriteTimeout(time.Minute)
 			done := make(chan error, 1)
 			go func() { done <- w.WriteRaw(make([]byte, 32<<20)) }()
-			within(t, "a write that nobody takes does not count as stalled", func() bool { return w.Stalled(time.Now()) > 10*time.Millisecond })
+			eventually(t, "a blocked write does not count as stalled", func() bool { return w.Stalled(time.Now()) > 10*time.Millisecond })
 			go func() {
 				buf := make([]byte, 1<<20)
 				for {
@@ -143,20 +143,20 @@ func TestStalled(t *testing.T) {
 				t.Error(err)
 			}
 			if d := w.Stalled(time.Now()); d != 0 {
-				t.Errorf("stalled for %v after all was taken", d)
+				t.Errorf("stalled for %v after the peer read everything", d)
 			}
 		})
 		t.Run(name+" that sends too little", func(t *testing.T) {
 			near, far := tcpPair(t)
 			r := NewConn(wrap(near), 0)
-			m := &allowance{limit: 1 << 30}
+			m := &limitedMeter{limit: 1 << 30}
 			r.SetMeter(m)
 			go func() { _, _, _ = r.ReadCommand() }()
 			if _, err := far.Write(append(AppendHeader(nil, 8<<20, 0), make([]byte, 300<<10)...)); err != nil {
 				t.Fatal(err)
 			}
-			// 300 KiB are worth 1.2 seconds.
-			within(t, "half a packet does not count as stalled", func() bool { return r.Stalled(time.Now()) > 10*time.Millisecond })
+			// At minSendRate, 300 KiB takes 1.2 seconds.
+			eventually(t, "half a packet does not count as stalled", func() bool { return r.Stalled(time.Now()) > 10*time.Millisecond })
 		})
 	}
 }

@@ -7,24 +7,17 @@ import (
 	"time"
 )
 
-// ReadCommand waits for the next command of a client. payload is the command
-// without its headers; raw is the same as it came, header included, for forwarding
-// as it is, and nil if the command came in more than one chunk (16 MiB and more).
-// Both are valid until the next read or Release. While it waits for the first byte
-// the connection holds no buffer. A command must begin with the sequence number 0.
+// ReadCommand waits for the client's next command, which must start with sequence number 0. payload is the command without packet headers. raw includes the header, for forwarding, and is nil if the command spans several chunks (16 MiB or more). Both are valid until the next read or Release. The connection holds no buffer while it waits for the first byte.
 func (c *Conn) ReadCommand() (payload, raw []byte, err error) {
 	c.Release()
 	c.SetSeq(0)
 	if payload, raw, err = c.readPacket(); err == nil && raw != nil && raw[3] != 0 {
-		err = fmt.Errorf("%w: a command is packet %d", ErrSequence, raw[3])
+		err = fmt.Errorf("%w: command starts with sequence number %d", ErrSequence, raw[3])
 	}
 	return payload, raw, err
 }
 
-// ReadPacket reads the next logical packet, whose chunks it joins, and advances
-// the sequence number. The payload is valid until the next read or Release. At the
-// end of the stream between packets the error is io.EOF, within one
-// io.ErrUnexpectedEOF.
+// ReadPacket reads and reassembles the next logical packet and advances the sequence number. The payload is valid until the next read or Release. The error is io.EOF if the stream ends between packets, and io.ErrUnexpectedEOF if it ends within one.
 func (c *Conn) ReadPacket() ([]byte, error) {
 	payload, _, err := c.readPacket()
 	return payload, err
@@ -52,29 +45,23 @@ func (c *Conn) readPacket() (payload, raw []byte, err error) {
 	return raw[headerLen:], raw, nil
 }
 
-// header reads the length of the chunk whose header lies at the read position, and
-// checks and advances the sequence; it consumes nothing. In frames the packets'
-// numbers are what the peer makes them, and the frames' count: MySQL's own library
-// goes on with the frame's number after each write.
+// header returns the length from the chunk header at the read position without consuming it. It also checks and advances the sequence number. With compression only frame sequence numbers are checked, because libmysql resets its packet number to the frame number after each write.
 func (c *Conn) header() (int, error) {
 	h := c.in.b[c.r : c.r+headerLen]
 	if h[3] != c.seq && c.frames == nil {
-		return 0, fmt.Errorf("%w: packet %d came, %d was due", ErrSequence, h[3], c.seq)
+		return 0, fmt.Errorf("%w: got packet %d, expected %d", ErrSequence, h[3], c.seq)
 	}
 	c.seq = h[3] + 1
 	return int(h[0]) | int(h[1])<<8 | int(h[2])<<16, nil
 }
 
 func tooLarge(n, limit int) error {
-	return fmt.Errorf("%w: %d bytes announced, %d are allowed", ErrPacketTooLarge, n, limit)
+	return fmt.Errorf("%w: %d bytes, the limit is %d", ErrPacketTooLarge, n, limit)
 }
 
-// readBig reads a packet that does not fit a window; n is the length of its first
-// chunk. Memory grows with the bytes that arrive, not with those announced. A packet
-// that the meter refuses is read to its end and dropped, so that the next one can be
-// read: the error is a *RefusedError.
+// readBig reads a packet that does not fit in a window; n is the length of its first chunk. Memory grows with the bytes received, not with the declared length. If the Meter rejects the packet, readBig discards it so that the next packet can be read, and returns a *RefusedError.
 func (c *Conn) readBig(n int) (payload, raw []byte, err error) {
-	if cap(c.big) > keepBig {
+	if cap(c.big) > maxReusedPacketBuffer {
 		c.dropBig()
 	}
 	c.big = append(c.big[:0], c.in.b[c.r:c.r+headerLen]...)
@@ -82,7 +69,7 @@ func (c *Conn) readBig(n int) (payload, raw []byte, err error) {
 	p := bigPacket{began: time.Now(), announced: n}
 	single := n < maxChunk
 	if !single {
-		p.announced = min(c.maxPacket, multiChunk)
+		p.announced = min(c.maxPacket, multiChunkReservation)
 	}
 	for total := n; ; total += n {
 		if total > c.maxPacket {
@@ -105,33 +92,32 @@ func (c *Conn) readBig(n int) (payload, raw []byte, err error) {
 	if p.refused != nil {
 		return nil, nil, &RefusedError{Command: p.first, Err: p.refused}
 	}
-	c.fitMeter()
+	c.releaseSurplus()
 	if single {
 		raw = c.big
 	}
 	return c.big[headerLen:], raw, nil
 }
 
-// bigPacket is the state of reading one.
+// bigPacket tracks the progress of reading a large packet.
 type bigPacket struct {
 	began     time.Time
-	announced int   // bytes that its first header lets expect
-	got       int   // bytes of the payload that came
-	first     byte  // the first of them
-	refused   error // why the packet is not kept
+	announced int   // expected size, based on the first header
+	got       int   // payload bytes received
+	first     byte  // first payload byte
+	refused   error // the Meter's error if it rejected the packet
 }
 
-// bigGrowth is the factor by which the memory of a big packet grows: of 64 KiB four
-// steps make the 16 MiB of a chunk, so that all steps before the last cost a third of it.
+// bigGrowth is the growth factor of the large-packet buffer. It grows from 64 KiB to a 16 MiB chunk in four steps, and the intermediate buffers add up to a third of the final size.
 const bigGrowth = 4
 
 // readChunk appends the n bytes of a chunk to big, or skips them if the packet was refused.
 func (c *Conn) readChunk(p *bigPacket, n int) error {
 	for left := n; left > 0; {
 		if p.refused == nil && len(c.big) == cap(c.big) {
-			asked := time.Now()
+			waitStart := time.Now()
 			p.refused = c.growBig(min(max(bigGrowth*cap(c.big), largeWindow), len(c.big)+left), p.announced)
-			p.began = p.began.Add(time.Since(asked)) // waiting for memory is not the peer's fault
+			p.began = p.began.Add(time.Since(waitStart)) // waiting for memory is not the peer's fault
 		}
 		m, err := c.readPiece(p, left)
 		if err != nil {
@@ -143,12 +129,11 @@ func (c *Conn) readChunk(p *bigPacket, n int) error {
 	return nil
 }
 
-// readPiece takes what is buffered, or reads once: into big, or into the window if the
-// packet was refused.
+// readPiece consumes buffered bytes or performs one read. It reads into big, or into the window if the packet is being discarded.
 func (c *Conn) readPiece(p *bigPacket, left int) (int, error) {
 	if c.w == c.r && c.metered > 0 {
-		// Who holds memory and sends less than sendRate falls behind this clock.
-		c.stalled.Store(p.began.Add(time.Duration(p.got) * time.Second / sendRate).UnixNano())
+		// Record the time at which a peer sending at minSendRate would have reached this point. A slower peer accumulates stall time.
+		c.stalled.Store(p.began.Add(time.Duration(p.got) * time.Second / minSendRate).UnixNano())
 	}
 	if c.w == c.r && p.refused != nil {
 		if err := c.fill(); err != nil {
@@ -178,7 +163,7 @@ func (c *Conn) readPiece(p *bigPacket, left int) (int, error) {
 
 func (c *Conn) needMore(n int) error { return unexpected(c.need(n)) }
 
-// unexpected turns the end of the stream into the error for an end within a packet.
+// unexpected converts io.EOF to io.ErrUnexpectedEOF.
 func unexpected(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
@@ -202,11 +187,10 @@ func (c *Conn) WritePacket(payload []byte) error {
 	}
 }
 
-// WriteCommand begins an exchange with a command and flushes it. The parts of its body are
-// written one after the other; large ones are not copied.
+// WriteCommand resets the sequence number, writes a command and flushes it. The body is the concatenation of parts. Large parts are not copied.
 func (c *Conn) WriteCommand(command byte, parts ...[]byte) error {
 	c.SetSeq(0)
-	left, room := 1, 0 // bytes of the packet that are to come; of them in the current chunk
+	left, room := 1, 0 // bytes remaining in the packet and in the current chunk
 	for _, p := range parts {
 		left += len(p)
 	}
@@ -272,7 +256,7 @@ func (c *Conn) writeHeader(n int) error {
 	return nil
 }
 
-// writeBytes buffers p, or writes it with what is buffered if it does not fit.
+// writeBytes buffers p. If p does not fit, it writes the buffered output and p together.
 func (c *Conn) writeBytes(p []byte) error {
 	if c.out != nil && len(p) <= len(c.out.b)-c.outN {
 		c.outN += copy(c.out.b[c.outN:], p)
@@ -281,8 +265,7 @@ func (c *Conn) writeBytes(p []byte) error {
 	return c.WriteRaw(p)
 }
 
-// AppendHeader appends the header of a packet of n bytes, which must be less than
-// 16 MiB - 1, for those who build raw bytes themselves.
+// AppendHeader appends the header for an n-byte payload, for callers that frame packets themselves. n must be less than 16 MiB - 1.
 func AppendHeader(dst []byte, n int, seq uint8) []byte {
 	return append(dst, byte(n), byte(n>>8), byte(n>>16), seq)
 }

@@ -1,14 +1,11 @@
 package wire
 
-// Capability is a set of capability flags. The low 32 bits are MySQL's, the high
-// 32 bits are MariaDB's extended ones. What a connection speaks is what the server
-// offered AND the client sent: both sides must decode by that intersection only.
+// Capability is a set of capability flags. The low 32 bits are MySQL's flags and the high 32 bits are MariaDB's extended flags. The negotiated set is the intersection of the server's and the client's flags. Both sides must decode packets using only that set.
 type Capability uint64
 
-// Capability flags of MySQL, and of MariaDB in the low word.
+// Capability flags. MySQL and MariaDB share the low 32 bits.
 const (
-	// ClientMySQL is also called LONG_PASSWORD. A server that leaves it clear is a
-	// MariaDB whose greeting carries the extended word.
+	// ClientMySQL is also known as CLIENT_LONG_PASSWORD. MariaDB leaves it clear to signal that the greeting contains extended capabilities.
 	ClientMySQL Capability = 1 << iota
 	// ClientFoundRows makes affected rows count the rows found, not those changed.
 	ClientFoundRows
@@ -54,12 +51,12 @@ const (
 	MariaDBBulk
 	// MariaDBExtendedMetadata adds a length-encoded string to each column definition.
 	MariaDBExtendedMetadata
-	// MariaDBCacheMetadata adds a byte to the column count: do definitions follow?
+	// MariaDBCacheMetadata adds a byte to the column count packet that indicates whether column definitions follow.
 	MariaDBCacheMetadata
 	MariaDBBulkUnitResults
 )
 
-// Has says whether all flags of f are set.
+// Has reports whether all flags in f are set.
 func (c Capability) Has(f Capability) bool { return c&f == f }
 
 // Status flags of OK and EOF packets.
@@ -173,14 +170,14 @@ const (
 	FlagNum           uint16 = 0x8000
 )
 
-// Collation ids. All servers know all but the last one.
+// Collation IDs. All but the last exist on every supported server.
 const (
 	CharsetLatin1           uint8 = 8
 	CharsetUTF8             uint8 = 33
 	CharsetUTF8MB4          uint8 = 45 // utf8mb4_general_ci
 	CharsetBinary           uint8 = 63
 	CharsetUTF8MB4UnicodeCI uint8 = 224
-	CharsetUTF8MB40900AICI  uint8 = 255 // MySQL only; MariaDB silently takes its own default
+	CharsetUTF8MB40900AICI  uint8 = 255 // MySQL only; MariaDB silently uses its default
 )
 
 // Authentication plugins.
@@ -194,11 +191,10 @@ const (
 	ed25519NonceLen = 32
 )
 
-// DefaultMaxPacket is the limit of one logical packet where the caller has no
-// other: 64 MiB, MySQL's own default for max_allowed_packet.
+// DefaultMaxPacket is the default size limit of a logical packet: 64 MiB, MySQL's default max_allowed_packet.
 const DefaultMaxPacket = 64 << 20
 
-// Framing, and the first bytes that tell packets apart.
+// Framing constants and the header bytes that identify packet types.
 const (
 	headerLen = 4         // 3 bytes of length, little endian, 1 byte of sequence
 	maxChunk  = 1<<24 - 1 // a chunk of this length is continued by the next
@@ -209,6 +205,6 @@ const (
 	packetEOF         byte = 0xfe
 	packetErr         byte = 0xff
 
-	errnoProgress = 0xffff // MariaDB: a progress report dressed as ERR
+	errnoProgress = 0xffff // marks an ERR packet as a MariaDB progress report
 	minFERow      = 9      // a row that begins with 0xfe has 8 bytes of length after it; an EOF is shorter
 )

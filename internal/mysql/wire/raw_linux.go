@@ -9,26 +9,22 @@ import (
 	"unsafe"
 )
 
-// Sockets are read and written by recv and send, which cost a tenth less than read and write: those go through the layer of
-// files first.
+// Socket I/O uses recv and send. They are about 10% cheaper than read and write, which go through the kernel's file layer.
 
-// rawLimit is the longest transfer for which the scheduler is not told that a
-// system call is going on. Non-blocking calls of this size return within tens of
-// microseconds, less than the scheduler's own reaction time; telling it costs more.
+// rawLimit is the largest transfer that uses RawSyscall, which does not notify the Go scheduler. Non-blocking calls of this size return within tens of microseconds. That is faster than the scheduler can react, so notifying it would only add overhead.
 const rawLimit = 64 << 10
 
-// rawSocket does the I/O of a Conn by system calls of its own. The callbacks are
-// made once, and what they work on is kept here, so that a call allocates nothing.
+// rawSocket performs the I/O of a Conn with direct system calls. The callbacks are created once and keep their state in this struct, so a call does not allocate.
 type rawSocket struct {
-	rc              syscall.RawConn // nil: not a plain socket
+	rc              syscall.RawConn // nil if not a plain socket
 	c               *Conn
 	readFn, writeFn func(fd uintptr) bool
 
-	dst   []byte // read: where to; nil: into a pooled window that becomes c.in
-	n     int    // read: the bytes got
+	dst   []byte // read: destination; if nil, a pooled window that becomes c.in
+	n     int    // read: bytes received
 	errno syscall.Errno
 
-	a, b     []byte // write: what is left
+	a, b     []byte // write: remaining data
 	iov      [2]syscall.Iovec
 	progress bool // write: bytes have gone out since the deadline was set
 	blocked  bool // write: the deadline has to be set (again) before waiting
@@ -36,7 +32,7 @@ type rawSocket struct {
 
 func (s *rawSocket) init(c *Conn, nc net.Conn) {
 	var sc syscall.Conn
-	// Only the two exact types: a type that wraps them may mean to see the bytes.
+	// Match only these concrete types, because a wrapper may need to intercept the bytes.
 	switch t := nc.(type) {
 	case *net.TCPConn:
 		sc = t
@@ -55,8 +51,7 @@ func (s *rawSocket) init(c *Conn, nc net.Conn) {
 
 func (s *rawSocket) usable() bool { return s.rc != nil }
 
-// read reads once, into dst or, if dst is nil, into a window taken when there is
-// something to read.
+// read reads once into dst. If dst is nil, it reads into a pooled window, which it keeps only when data has arrived.
 func (s *rawSocket) read(dst []byte) (int, error) {
 	s.dst, s.n, s.errno = dst, 0, 0
 	err := s.rc.Read(s.readFn)
@@ -75,21 +70,21 @@ func (s *rawSocket) read(dst []byte) (int, error) {
 
 func (s *rawSocket) tryRead(fd uintptr) bool {
 	dst := s.dst
-	var lent *buffer
+	var pooled *buffer
 	if dst == nil {
-		lent = takeSmall()
-		dst = lent.b
+		pooled = takeSmall()
+		dst = pooled.b
 	}
 	n, e := readOnce(fd, dst)
 	if e == 0 && n > 0 {
 		s.n = n
-		if lent != nil {
-			s.c.in = lent
+		if pooled != nil {
+			s.c.in = pooled
 		}
 		return true
 	}
-	if lent != nil {
-		lent.free()
+	if pooled != nil {
+		pooled.free()
 	}
 	if e == syscall.EAGAIN {
 		return false
@@ -194,7 +189,7 @@ func (s *rawSocket) writeOnce(fd uintptr) (int, syscall.Errno) {
 	return int(w), e
 }
 
-// peek looks for bytes or the end of the stream without waiting.
+// peek checks for pending data or EOF without blocking.
 func (s *rawSocket) peek() error {
 	var one [1]byte
 	var n int

@@ -10,9 +10,7 @@ type OK struct {
 	State              []byte // session state entries, see WalkState; a slice of the packet when parsed
 }
 
-// AppendOK appends an OK packet's payload for a connection that speaks caps.
-// eofHeader makes it the end of a result under ClientDeprecateEOF (header 0xfe).
-// The session state bit of the status is set and cleared as the content demands.
+// AppendOK appends an OK packet payload using the negotiated capabilities caps. With eofHeader it uses the header 0xfe, which ends a result set under ClientDeprecateEOF. It sets StatusSessionState only if the packet includes session state.
 func AppendOK(dst []byte, ok OK, caps Capability, eofHeader bool) []byte {
 	head := packetOK
 	if eofHeader {
@@ -38,8 +36,7 @@ func AppendOK(dst []byte, ok OK, caps Capability, eofHeader bool) []byte {
 	}
 }
 
-// ParseOK reads an OK packet's payload (header 0x00, or 0xfe at the end of a
-// result under ClientDeprecateEOF) or a classic EOF, which is told by its length.
+// ParseOK parses an OK packet payload. The header is 0x00, or 0xfe at the end of a result set under ClientDeprecateEOF. It also accepts a classic EOF packet, which it recognizes by its length.
 func ParseOK(payload []byte, caps Capability) (OK, error) {
 	r := reader{p: payload}
 	var ok OK
@@ -49,14 +46,12 @@ func ParseOK(payload []byte, caps Capability) (OK, error) {
 	case head != packetOK && head != packetEOF:
 		return OK{}, malformed("OK packet")
 	case head == packetEOF && len(payload) == 5:
-		// COM_SET_OPTION and others answer with a classic EOF even under DEPRECATE_EOF;
-		// an OK has at least 7 bytes.
+		// COM_SET_OPTION and some other commands return a classic EOF even under ClientDeprecateEOF. An OK packet has at least 7 bytes.
 		return parseEOF(payload)
 	}
 	ok.Affected, ok.InsertID = r.lenencInt(), r.lenencInt()
 	ok.Status, ok.Warnings = r.u16(), r.u16()
-	// The documents have the info without ClientSessionTrack as the rest of the packet;
-	// the servers send its length in any case.
+	// According to the documentation, info is the rest of the packet without ClientSessionTrack. In practice the servers always length-encode it.
 	if len(r.p) > 0 {
 		ok.Info = string(r.lenencBytes())
 	}
@@ -112,24 +107,21 @@ func ParseErr(payload []byte) (*MySQLError, error) {
 	return e, nil
 }
 
-// IsErr, IsOK and IsLocalInfile tell the first packet of an answer by its first
-// byte; IsEnd tells the last packet of a result's rows.
+// IsErr reports whether payload is an ERR packet.
 func IsErr(payload []byte) bool { return len(payload) > 0 && payload[0] == packetErr }
 
-// IsOK says whether payload is an OK packet (header 0x00) where one may stand.
+// IsOK reports whether payload is an OK packet (header 0x00). Use it only where the protocol allows an OK packet.
 func IsOK(payload []byte) bool { return len(payload) > 0 && payload[0] == packetOK }
 
-// IsLocalInfile says whether the server asks for a file of the client.
+// IsLocalInfile reports whether payload is a LOCAL INFILE request.
 func IsLocalInfile(payload []byte) bool { return len(payload) > 0 && payload[0] == packetLocalInfile }
 
-// IsEnd says whether payload, where a row may stand, ends the rows: an EOF, or an
-// OK with the header 0xfe.
+// IsEnd reports whether payload, read in place of a row, ends the result set. The terminator is an EOF packet or an OK packet with the header 0xfe.
 func IsEnd(payload []byte) bool {
 	return len(payload) > 0 && payload[0] == packetEOF && len(payload) < maxChunk
 }
 
-// AfterOutParams returns the status flags that a result's last EOF must be given when the EOF after its columns had the
-// status columns: servers that send the OUT parameters of a procedure say only there that more follows.
+// AfterOutParams returns the status flags to add to the final EOF of a result set, given the status of the EOF after its column definitions. When a server sends a procedure's OUT parameters, it sets StatusMoreResults only in that first EOF.
 func AfterOutParams(columns uint16) uint16 {
 	if columns&StatusPSOutParams == 0 {
 		return 0
@@ -137,8 +129,7 @@ func AfterOutParams(columns uint16) uint16 {
 	return columns & (StatusPSOutParams | StatusMoreResults)
 }
 
-// IsProgress says whether payload is MariaDB's progress report, which only looks
-// like an ERR packet.
+// IsProgress reports whether payload is a MariaDB progress report, which uses the ERR packet header.
 func IsProgress(payload []byte) bool {
 	return len(payload) >= 3 && payload[0] == packetErr && payload[1] == 0xff && payload[2] == 0xff
 }
@@ -158,8 +149,7 @@ func AppendState(dst []byte, kind byte, data []byte) []byte {
 	return AppendLenencString(append(dst, kind), data)
 }
 
-// WalkState calls f for each entry of an OK packet's session state, until f says
-// false. data is a slice of state.
+// WalkState calls f for each session state entry of an OK packet until f returns false. data is a slice of state.
 func WalkState(state []byte, f func(kind byte, data []byte) bool) error {
 	r := reader{p: state}
 	for len(r.p) > 0 {
@@ -174,8 +164,7 @@ func WalkState(state []byte, f func(kind byte, data []byte) bool) error {
 	return nil
 }
 
-// StateGTID returns the GTID text of a session state: MySQL's own entry for GTIDs,
-// or the variable last_gtid of MariaDB; "" if there is none.
+// StateGTID extracts the GTID text from session state, using MySQL's GTID entry or MariaDB's last_gtid variable. It returns "" if neither is present.
 func StateGTID(state []byte) (string, error) {
 	gtid := ""
 	bad := false

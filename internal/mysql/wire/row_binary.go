@@ -8,8 +8,7 @@ import (
 	"strconv"
 )
 
-// valueSize returns the size of a type's binary value, 0 if a length stands before
-// it, and -1 if there is no value at all.
+// valueSize returns the fixed size of a binary value of type t. It returns 0 for length-prefixed types and -1 for TypeNull.
 func valueSize(t byte) int {
 	switch t {
 	case TypeTiny:
@@ -26,7 +25,7 @@ func valueSize(t byte) int {
 	return 0
 }
 
-// value takes a binary value of type t without the length before it.
+// value reads a binary value of type t and returns it without its length prefix.
 func (r *reader) value(t byte) []byte {
 	switch n := valueSize(t); {
 	case n > 0:
@@ -37,18 +36,13 @@ func (r *reader) value(t byte) []byte {
 	return r.lenencBytes()
 }
 
-// bitmapLen is the size of the bitmap of NULLs of n values, of which the first has
-// the bit offset.
+// bitmapLen returns the size of a NULL bitmap for n values that starts at bit offset.
 func bitmapLen(n, offset int) int { return (n + offset + 7) / 8 }
 
-// rowBitOffset is where the bits of a row's bitmap begin; those of parameters
-// begin at 0.
+// rowBitOffset is the bit offset of a row's NULL bitmap. A parameter bitmap has offset 0.
 const rowBitOffset = 2
 
-// ParseBinaryRow reads a row of a prepared statement and gives its values as the
-// text that the same server would send for the same query as text; nil is NULL.
-// values is used if it is long enough; the text is appended to text, which is
-// returned for use with the next row.
+// ParseBinaryRow parses a binary protocol row and returns its values as the server would send them in the text protocol; nil is NULL. It reuses values if that has enough capacity. Converted values are appended to text, which is returned for reuse with the next row.
 func ParseBinaryRow(payload []byte, cols []Column, values [][]byte, text []byte) ([][]byte, []byte, error) {
 	r := reader{p: payload}
 	head := r.u8()
@@ -155,13 +149,10 @@ func appendIntText(dst []byte, c *Column, raw []byte) []byte {
 	return dst
 }
 
-// notFixed is the least Decimals of a floating-point column whose values are
-// printed with as many digits as they need.
+// notFixed is the lowest Decimals value that denotes a variable number of fractional digits.
 const notFixed = 31
 
-// appendFloatText prints a number as the servers do: with the fixed decimals of the
-// column, or with the shortest digits that give the value back (6 for a FLOAT), as
-// a plain number while the point lies within 15 digits, else with an exponent.
+// appendFloatText formats a floating-point number as the server does. It uses the column's fixed decimals if there are any, and otherwise the fewest digits that round-trip (6 for FLOAT). It uses an exponent only if the decimal point is more than 15 digits away.
 func appendFloatText(dst []byte, c *Column, v float64, bits int) []byte {
 	if c.Decimals < notFixed {
 		return appendFixed(dst, v, int(c.Decimals))
@@ -175,8 +166,7 @@ func appendFloatText(dst []byte, c *Column, v float64, bits int) []byte {
 	return appendShortest(dst, e)
 }
 
-// appendFixed prints v with so many decimals: if the shortest digits that give it
-// back are fewer, these and zeros, not the digits of its exact value.
+// appendFixed formats v with the given number of decimals. If the shortest round-trip form has fewer, it pads with zeros instead of printing more digits of the exact binary value.
 func appendFixed(dst []byte, v float64, decimals int) []byte {
 	at := len(dst)
 	dst = strconv.AppendFloat(dst, v, 'f', -1, 64)
@@ -206,7 +196,7 @@ func appendShortest(dst, e []byte) []byte {
 		at++
 	}
 	if at == len(e) {
-		return append(dst, e...) // NaN, Inf: servers have none
+		return append(dst, e...) // NaN or Inf, which servers never send
 	}
 	exp, err := strconv.Atoi(string(e[at+1:]))
 	if err != nil {
@@ -222,7 +212,7 @@ func appendShortest(dst, e []byte) []byte {
 		digits = digits[:len(digits)-1]
 	}
 	const maxPoint = 15
-	point := exp + 1 // the decimal point stands after so many digits
+	point := exp + 1 // digits before the decimal point
 	switch {
 	case point > maxPoint || point < -maxPoint+1:
 		dst = append(dst, digits[0])
@@ -254,15 +244,15 @@ func appendShortest(dst, e []byte) []byte {
 	return dst
 }
 
-// moment is a decoded date, datetime or time. hour may be as great as 838 in a time.
-type moment struct {
+// temporal is a decoded DATE, DATETIME or TIME. For a TIME, hour can be up to 838.
+type temporal struct {
 	year, month, day, hour, minute, second, micros uint32
 	negative                                       bool
 }
 
-func decodeDatetime(raw []byte) (moment, bool) {
+func decodeDatetime(raw []byte) (temporal, bool) {
 	r := reader{p: raw}
-	var m moment
+	var m temporal
 	switch len(raw) {
 	case 0:
 		return m, true
@@ -280,9 +270,9 @@ func decodeDatetime(raw []byte) (moment, bool) {
 	return m, m.micros < 1e6
 }
 
-func decodeTime(raw []byte) (moment, bool) {
+func decodeTime(raw []byte) (temporal, bool) {
 	r := reader{p: raw}
-	var m moment
+	var m temporal
 	switch len(raw) {
 	case 0:
 		return m, true
@@ -311,20 +301,19 @@ func appendPadded(dst []byte, v uint32, width int) []byte {
 	return strconv.AppendUint(dst, uint64(v), 10)
 }
 
-func (m *moment) appendDate(dst []byte) []byte {
+func (m *temporal) appendDate(dst []byte) []byte {
 	dst = append(appendPadded(dst, m.year, 4), '-')
 	dst = append(appendPadded(dst, m.month, 2), '-')
 	return appendPadded(dst, m.day, 2)
 }
 
-func (m *moment) appendClock(dst []byte) []byte {
+func (m *temporal) appendClock(dst []byte) []byte {
 	dst = append(appendPadded(dst, m.hour, 2), ':')
 	dst = append(appendPadded(dst, m.minute, 2), ':')
 	return appendPadded(dst, m.second, 2)
 }
 
-// appendFraction appends the column's number of fractional digits; where that is
-// not known, all six or none.
+// appendFraction appends fractional seconds at the column's precision. If the precision is unknown, it appends six digits, or none if micros is zero.
 func appendFraction(dst []byte, micros uint32, decimals byte) []byte {
 	if decimals == 0 || decimals > 6 {
 		if micros == 0 {
@@ -336,8 +325,7 @@ func appendFraction(dst []byte, micros uint32, decimals byte) []byte {
 	return dst[:len(dst)-6+int(decimals)]
 }
 
-// AppendBinaryRow appends a row of a prepared statement's answer: values are text,
-// as in a text row, and are converted to what the types of cols demand; nil is NULL.
+// AppendBinaryRow appends a binary protocol row. It converts values from the text protocol format to the types of cols; nil is NULL.
 func AppendBinaryRow(dst []byte, cols []Column, values [][]byte) ([]byte, error) {
 	if len(values) != len(cols) {
 		return dst, fmt.Errorf("binary row: %d values for %d columns", len(values), len(cols))
@@ -396,7 +384,7 @@ func parseInt(v []byte, unsigned bool) (uint64, bool) {
 	return uint64(n), err == nil
 }
 
-// digits takes a number from the beginning of v.
+// digits parses a number at the start of v.
 func digits(v []byte) (n uint32, rest []byte, ok bool) {
 	i := 0
 	for i < len(v) && i < 9 && v[i] >= '0' && v[i] <= '9' {
@@ -406,7 +394,7 @@ func digits(v []byte) (n uint32, rest []byte, ok bool) {
 	return n, v[i:], i > 0
 }
 
-// fields takes numbers with the separators of seps between them.
+// fields parses numbers separated by sep.
 func fields(v []byte, sep byte, into ...*uint32) (rest []byte, ok bool) {
 	for i, f := range into {
 		if i > 0 {
@@ -422,7 +410,7 @@ func fields(v []byte, sep byte, into ...*uint32) (rest []byte, ok bool) {
 	return v, true
 }
 
-// fraction takes an optional fraction of a second.
+// fraction parses optional fractional seconds.
 func fraction(v []byte) (micros uint32, ok bool) {
 	if len(v) == 0 {
 		return 0, true
@@ -440,7 +428,7 @@ func fraction(v []byte) (micros uint32, ok bool) {
 	return n, true
 }
 
-func parseDatetime(v []byte) (m moment, ok bool) {
+func parseDatetime(v []byte) (m temporal, ok bool) {
 	if v, ok = fields(v, '-', &m.year, &m.month, &m.day); !ok {
 		return m, false
 	}
@@ -456,7 +444,7 @@ func parseDatetime(v []byte) (m moment, ok bool) {
 	return m, ok && m.year < 1e4 && m.month < 100 && m.day < 100 && m.hour < 100 && m.minute < 100 && m.second < 100
 }
 
-func parseTime(v []byte) (m moment, ok bool) {
+func parseTime(v []byte) (m temporal, ok bool) {
 	if len(v) > 0 && v[0] == '-' {
 		m.negative = true
 		v = v[1:]
@@ -469,7 +457,7 @@ func parseTime(v []byte) (m moment, ok bool) {
 }
 
 // appendBinary appends a date or datetime in the shortest of its four forms.
-func (m *moment) appendBinary(dst []byte) []byte {
+func (m *temporal) appendBinary(dst []byte) []byte {
 	n := byte(11)
 	switch {
 	case m.micros != 0:
@@ -490,7 +478,7 @@ func (m *moment) appendBinary(dst []byte) []byte {
 	return dst
 }
 
-func (m *moment) appendBinaryTime(dst []byte) []byte {
+func (m *temporal) appendBinaryTime(dst []byte) []byte {
 	n := byte(12)
 	switch {
 	case m.micros != 0:

@@ -16,9 +16,7 @@ func AppendTextRow(dst []byte, values [][]byte) []byte {
 	return dst
 }
 
-// ParseTextRow reads a text row's payload into the values of into, which must be as
-// long as the result has columns; if into is nil, the row has as many values as it
-// has. NULL is nil, the empty string is not. The values are slices of payload.
+// ParseTextRow parses a text row payload. The slice into must have one element per column, or be nil to accept any number of values. NULL is returned as nil and the empty string as a non-nil empty slice. The values are slices of payload.
 func ParseTextRow(payload []byte, into [][]byte) ([][]byte, error) {
 	p := payload
 	open := into == nil

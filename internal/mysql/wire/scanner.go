@@ -2,24 +2,22 @@ package wire
 
 import "encoding/binary"
 
-// ResponseKind tells a Scanner what the answer to a command looks like.
+// ResponseKind specifies the format of the response that a Scanner should expect.
 type ResponseKind uint8
 
 // Kinds of responses.
 const (
-	// ResponseQuery answers COM_QUERY, COM_STMT_EXECUTE and COM_STMT_BULK_EXECUTE: one
-	// or more results.
+	// ResponseQuery is the response to COM_QUERY, COM_STMT_EXECUTE and COM_STMT_BULK_EXECUTE: one or more results.
 	ResponseQuery ResponseKind = iota
-	// ResponseOK answers with one OK, EOF or ERR packet: COM_INIT_DB, COM_PING,
-	// COM_RESET_CONNECTION, COM_SET_OPTION, COM_STMT_RESET, ...
+	// ResponseOK is a single OK, EOF or ERR packet. It is the response to commands such as COM_INIT_DB, COM_PING, COM_RESET_CONNECTION, COM_SET_OPTION and COM_STMT_RESET.
 	ResponseOK
-	// ResponsePrepare answers COM_STMT_PREPARE.
+	// ResponsePrepare is the response to COM_STMT_PREPARE.
 	ResponsePrepare
-	// ResponseFetch answers COM_STMT_FETCH: rows and their end.
+	// ResponseFetch is the response to COM_STMT_FETCH: rows and a terminator.
 	ResponseFetch
-	// ResponseFieldList answers COM_FIELD_LIST: column definitions and their end.
+	// ResponseFieldList is the response to COM_FIELD_LIST: column definitions and a terminator.
 	ResponseFieldList
-	// ResponseText answers COM_STATISTICS: one packet of text.
+	// ResponseText is the response to COM_STATISTICS: one text packet.
 	ResponseText
 )
 
@@ -37,34 +35,29 @@ const (
 	scanDone
 )
 
-// headMax is how much of a packet a Scanner looks at: an OK up to its warnings
-// (1 + 9 + 9 + 2 + 2 bytes); all others need less.
-const headMax = 23
+// maxHeadLen is the number of leading payload bytes that a Scanner inspects. It covers an OK packet through its warning count (1 + 9 + 9 + 2 + 2 bytes). Other packets need less.
+const maxHeadLen = 23
 
-// Scanner finds the end of a server's answer in its raw bytes, fed in pieces of any
-// size, and notes what a forwarder must know of it. It neither allocates nor holds
-// on to what it is fed. The zero Scanner must be Reset before use.
+// Scanner finds the end of a server response in raw bytes, which can be fed in pieces of any size. It records the metadata that a proxy needs. It does not allocate or retain its input. The zero Scanner must be Reset before use.
 //
-// Sequence numbers are not looked at: the bytes go on as they came, and the client
-// checks them.
+// Scanner does not check sequence numbers. The bytes are forwarded unchanged, and the client checks them.
 type Scanner struct {
-	// Facts about the answer, valid once Feed has said done.
+	// The exported fields describe the response. They are valid after Feed returns done.
 
-	Status, Warnings   uint16 // of the last OK or EOF
-	Affected, InsertID uint64 // of the last OK
-	Rows               uint64 // rows of all results together
+	Status, Warnings   uint16 // from the last OK or EOF
+	Affected, InsertID uint64 // from the last OK
+	Rows               uint64 // total over all result sets
 	HadResultSet       bool
 	SessionState       bool // an OK carried session state
-	LocalInfile        bool // the server asks for a file; the answer goes on after it: Reset again
-	IsErr              bool // the answer ended with an error
+	LocalInfile        bool // the server requested a file; Reset to scan the rest of the response
+	IsErr              bool // the response ended with an error
 	Errno              uint16
 	State              [5]byte // SQLSTATE, if IsErr
-	StmtID             uint32  // of ResponsePrepare
-	NumColumns         uint16  // of ResponsePrepare
-	NumParams          uint16  // of ResponsePrepare
+	StmtID             uint32  // ResponsePrepare only
+	NumColumns         uint16  // ResponsePrepare only
+	NumParams          uint16  // ResponsePrepare only
 	Results            uint32  // OKs and result sets
-	// LastPacket is the length of the last packet with its header. If it is at most
-	// the n of the last Feed, the packet lies in the last LastPacket of those n bytes.
+	// LastPacket is the length of the last packet, including its header. If it does not exceed the n returned by the last Feed, the packet is the final LastPacket bytes of p[:n].
 	LastPacket int
 
 	kind  ResponseKind
@@ -78,11 +71,11 @@ type Scanner struct {
 	size  int // length of the packet's first chunk
 	total int // bytes of the packet so far, with headers
 	cont  bool
-	head  [headMax]byte
+	head  [maxHeadLen]byte
 	headN int
 }
 
-// Reset begins a new answer of the given kind on a connection that speaks caps.
+// Reset prepares the Scanner for a new response of the given kind, using the negotiated capabilities caps.
 func (s *Scanner) Reset(kind ResponseKind, caps Capability) {
 	*s = Scanner{kind: kind, caps: caps}
 	if kind == ResponseFetch || kind == ResponseFieldList {
@@ -90,9 +83,7 @@ func (s *Scanner) Reset(kind ResponseKind, caps Capability) {
 	}
 }
 
-// Feed looks at the next bytes. n of them belong to the answer; done says that it
-// is complete. Bytes after the first n belong to something else: with commands
-// that are not pipelined, the server has misbehaved.
+// Feed scans the next bytes. It returns how many of them belong to the response and whether the response is complete. Unless commands are pipelined, any bytes after the first n are a protocol violation by the server.
 func (s *Scanner) Feed(p []byte) (n int, done bool, err error) {
 	i := 0
 	for s.state != scanDone {
@@ -114,7 +105,7 @@ func (s *Scanner) Feed(p []byte) (n int, done bool, err error) {
 	return i, true, nil
 }
 
-// skipRows passes over whole rows at the beginning of p.
+// skipRows skips the complete rows at the start of p.
 func (s *Scanner) skipRows(p []byte) int {
 	i := 0
 	for len(p)-i > headerLen {
@@ -129,8 +120,7 @@ func (s *Scanner) skipRows(p []byte) int {
 	return i
 }
 
-// chunk takes bytes of the current chunk and says whether it is complete; s.cont
-// then tells that the packet goes on in another.
+// chunk consumes bytes of the current chunk and reports whether the chunk is complete. If it is, s.cont indicates whether the packet continues in another chunk.
 func (s *Scanner) chunk(p []byte) (n int, complete bool) {
 	if s.hdrN < headerLen {
 		n = copy(s.hdr[s.hdrN:], p)
@@ -145,7 +135,7 @@ func (s *Scanner) chunk(p []byte) (n int, complete bool) {
 		s.total += headerLen + s.left
 	}
 	k := min(s.left, len(p)-n)
-	if !s.cont && s.headN < headMax {
+	if !s.cont && s.headN < maxHeadLen {
 		s.headN += copy(s.head[s.headN:], p[n:n+k])
 	}
 	s.left -= k
@@ -158,7 +148,7 @@ func (s *Scanner) chunk(p []byte) (n int, complete bool) {
 	return n, true
 }
 
-// packet acts on a complete packet, whose beginning is in head.
+// packet processes a complete packet, whose first bytes are in head.
 func (s *Scanner) packet() error {
 	if s.headN == 0 {
 		return malformed("empty packet in a response")
@@ -219,7 +209,7 @@ func (s *Scanner) err(head []byte) error {
 	return nil
 }
 
-// first acts on the first packet of a result.
+// first processes the first packet of a result.
 func (s *Scanner) first(head []byte) error {
 	switch s.kind {
 	case ResponseText:
@@ -267,7 +257,7 @@ func (s *Scanner) columnsDone() {
 	}
 }
 
-// end reads what ends rows, or the single packet of ResponseOK.
+// end parses a result set terminator, or the single packet of a ResponseOK.
 func (s *Scanner) end(head []byte) error {
 	if head[0] == packetEOF && (s.size == 5 || !s.caps.Has(ClientDeprecateEOF)) {
 		return s.eof(head)
@@ -300,7 +290,7 @@ func (s *Scanner) ok(head []byte) error {
 	return nil
 }
 
-// resultDone ends one result: of the answer too, unless more are announced.
+// resultDone finishes one result. The response also ends unless StatusMoreResults is set.
 func (s *Scanner) resultDone() {
 	s.Results++
 	if s.kind == ResponseQuery && s.Status&StatusMoreResults != 0 {
@@ -312,7 +302,7 @@ func (s *Scanner) resultDone() {
 
 func (s *Scanner) prepareOK(head []byte) error {
 	if head[0] != packetOK || len(head) < 9 {
-		return malformed("answer to a prepare")
+		return malformed("COM_STMT_PREPARE response")
 	}
 	s.StmtID = binary.LittleEndian.Uint32(head[1:])
 	s.NumColumns = binary.LittleEndian.Uint16(head[5:])
@@ -333,7 +323,7 @@ func (s *Scanner) prepareOK(head []byte) error {
 	return nil
 }
 
-// prepareColumns goes on to the column definitions of a prepared statement.
+// prepareColumns advances to the column definitions of a prepared statement.
 func (s *Scanner) prepareColumns() {
 	s.cols = uint64(s.NumColumns)
 	s.state = scanPrepColumns
@@ -342,7 +332,7 @@ func (s *Scanner) prepareColumns() {
 	}
 }
 
-// prepared acts on the packets after the first of ResponsePrepare.
+// prepared processes the packets that follow the first packet of a ResponsePrepare.
 func (s *Scanner) prepared(head []byte) error {
 	classic := !s.caps.Has(ClientDeprecateEOF)
 	switch s.state {

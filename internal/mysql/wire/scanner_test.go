@@ -8,16 +8,16 @@ import (
 	"testing"
 )
 
-// answer is an answer in packets, from which the bytes are made.
-type answer struct {
+// responseBuilder builds the bytes of a response packet by packet.
+type responseBuilder struct {
 	kind ResponseKind
 	caps Capability
-	want Scanner // the facts that a scanner must find
+	want Scanner // expected Scanner results
 	buf  []byte
 	seq  uint8
 }
 
-func (a *answer) packet(payload []byte) {
+func (a *responseBuilder) packet(payload []byte) {
 	n := 0
 	for {
 		chunk := payload[:min(len(payload), maxChunk)]
@@ -32,13 +32,13 @@ func (a *answer) packet(payload []byte) {
 	a.want.LastPacket = n
 }
 
-func (a *answer) ok(o OK) {
+func (a *responseBuilder) ok(o OK) {
 	a.packet(AppendOK(nil, o, a.caps, false))
-	a.facts(o)
+	a.expectStatus(o)
 	a.want.Affected, a.want.InsertID = o.Affected, o.InsertID
 }
 
-func (a *answer) facts(o OK) {
+func (a *responseBuilder) expectStatus(o OK) {
 	a.want.Status, a.want.Warnings = o.Status, o.Warnings
 	if a.caps.Has(ClientSessionTrack) && len(o.State) > 0 {
 		a.want.Status |= StatusSessionState
@@ -47,32 +47,32 @@ func (a *answer) facts(o OK) {
 	a.want.Results++
 }
 
-// end is the end of rows.
-func (a *answer) end(o OK) {
+// end appends a result set terminator.
+func (a *responseBuilder) end(o OK) {
 	if a.caps.Has(ClientDeprecateEOF) {
 		a.packet(AppendOK(nil, o, a.caps, true))
-		a.facts(o)
+		a.expectStatus(o)
 		a.want.Affected, a.want.InsertID = o.Affected, o.InsertID
 		return
 	}
 	a.packet(AppendEOF(nil, o.Warnings, o.Status))
 	o.State = nil
-	a.facts(o)
+	a.expectStatus(o)
 }
 
-func (a *answer) fail() {
+func (a *responseBuilder) fail() {
 	a.packet(AppendErr(nil, &MySQLError{1317, "70100", "Query execution was interrupted"}))
 	a.want.IsErr, a.want.Errno = true, 1317
 	copy(a.want.State[:], "70100")
 }
 
-func (a *answer) columns(n int) {
+func (a *responseBuilder) columns(n int) {
 	a.packet(AppendColumnCount(nil, n, a.caps))
 	a.want.HadResultSet = true
 	a.definitions(n)
 }
 
-func (a *answer) definitions(n int) {
+func (a *responseBuilder) definitions(n int) {
 	for i := range n {
 		c := Column{Schema: "d", Table: "t", Name: fmt.Sprint("c", i), Type: TypeVarString}
 		a.packet(AppendColumn(nil, &c, a.caps))
@@ -83,14 +83,14 @@ func (a *answer) definitions(n int) {
 	}
 }
 
-func (a *answer) row(payload []byte) {
+func (a *responseBuilder) row(payload []byte) {
 	a.packet(payload)
 	a.want.Rows++
 }
 
-// randomAnswer makes an answer of any kind.
-func randomAnswer(r *rand.Rand) *answer {
-	a := &answer{kind: ResponseKind(r.IntN(6))}
+// randomResponse builds a response of a random kind.
+func randomResponse(r *rand.Rand) *responseBuilder {
+	a := &responseBuilder{kind: ResponseKind(r.IntN(6))}
 	for _, c := range []Capability{ClientDeprecateEOF, ClientSessionTrack, MariaDBExtendedMetadata, MariaDBCacheMetadata} {
 		if r.IntN(2) == 0 {
 			a.caps |= c
@@ -121,7 +121,7 @@ func randomAnswer(r *rand.Rand) *answer {
 	return a
 }
 
-func (a *answer) single(r *rand.Rand, last OK) {
+func (a *responseBuilder) single(r *rand.Rand, last OK) {
 	switch r.IntN(3) {
 	case 0:
 		a.fail()
@@ -134,7 +134,7 @@ func (a *answer) single(r *rand.Rand, last OK) {
 	}
 }
 
-func (a *answer) prepared(r *rand.Rand) {
+func (a *responseBuilder) prepared(r *rand.Rand) {
 	if r.IntN(4) == 0 {
 		a.fail()
 		return
@@ -147,7 +147,7 @@ func (a *answer) prepared(r *rand.Rand) {
 	a.definitions(p.Columns)
 }
 
-func (a *answer) rows(r *rand.Rand) {
+func (a *responseBuilder) rows(r *rand.Rand) {
 	for range r.IntN(20) {
 		switch r.IntN(8) {
 		case 0:
@@ -160,7 +160,7 @@ func (a *answer) rows(r *rand.Rand) {
 	}
 }
 
-func (a *answer) results(r *rand.Rand, last OK) {
+func (a *responseBuilder) results(r *rand.Rand, last OK) {
 	for range r.IntN(4) {
 		if r.IntN(2) == 0 {
 			a.ok(OK{Affected: 1, Status: StatusMoreResults})
@@ -182,7 +182,7 @@ func (a *answer) results(r *rand.Rand, last OK) {
 	case 2:
 		a.ok(last)
 	case 3:
-		// A cursor: no rows, and the only end is that of the definitions.
+		// A cursor response has no rows. Its only terminator follows the column definitions.
 		last.Status |= StatusCursorExists
 		a.packet(AppendColumnCount(nil, 1, a.caps))
 		a.packet(AppendColumn(nil, &Column{Name: "c"}, a.caps))
@@ -199,8 +199,8 @@ func (a *answer) results(r *rand.Rand, last OK) {
 	}
 }
 
-// facts strips a scanner of its working state.
-func facts(s *Scanner) Scanner {
+// exportedFields returns a copy of s without its internal state.
+func exportedFields(s *Scanner) Scanner {
 	return Scanner{
 		Status: s.Status, Warnings: s.Warnings, Affected: s.Affected, InsertID: s.InsertID, Rows: s.Rows,
 		HadResultSet: s.HadResultSet, SessionState: s.SessionState, LocalInfile: s.LocalInfile, IsErr: s.IsErr,
@@ -217,18 +217,18 @@ func feed(s *Scanner, p []byte, size func() int) (n int, done bool, err error) {
 		k, done, err = s.Feed(piece)
 		n += k
 		if !done && err == nil && k != len(piece) {
-			return n, false, fmt.Errorf("%d bytes of %d taken although the answer goes on", k, len(piece))
+			return n, false, fmt.Errorf("consumed %d of %d bytes although the response is incomplete", k, len(piece))
 		}
 	}
 	return n, done, err
 }
 
-func TestScannerOnRandomAnswers(t *testing.T) {
+func TestScannerOnRandomResponses(t *testing.T) {
 	seed := rand.Uint64()
 	for i := range uint64(3000) {
 		r := rand.New(rand.NewPCG(seed, i))
-		a := randomAnswer(r)
-		tail := pattern(r.IntN(40)) // of another answer
+		a := randomResponse(r)
+		tail := pattern(r.IntN(40)) // belongs to the next response
 		data := append(a.buf, tail...)
 		for name, size := range map[string]func() int{
 			"whole":  func() int { return len(data) },
@@ -241,7 +241,7 @@ func TestScannerOnRandomAnswers(t *testing.T) {
 			if err != nil || !done || n != len(a.buf) {
 				t.Fatalf("seed %d/%d, %s: %d bytes of %d, done %v, %v (kind %d, caps %#x)", seed, i, name, n, len(a.buf), done, err, a.kind, a.caps)
 			}
-			if got := facts(&s); got != a.want {
+			if got := exportedFields(&s); got != a.want {
 				t.Fatalf("seed %d/%d, %s, kind %d, caps %#x:\n got %+v\nwant %+v", seed, i, name, a.kind, a.caps, got, a.want)
 			}
 			if n, done, err := s.Feed(tail); n != 0 || !done || err != nil {
@@ -251,9 +251,7 @@ func TestScannerOnRandomAnswers(t *testing.T) {
 	}
 }
 
-// TestScannerOnBigRows: rows of several chunks, whose later chunks look like ends.
-// TestScannerOnOutParams reads what both servers answer to a prepared CALL with an OUT parameter: without
-// ClientDeprecateEOF only the first EOF of the parameter's result tells that the OK of the call follows.
+// TestScannerOnOutParams scans the response of both flavors to a prepared CALL with an OUT parameter. Without ClientDeprecateEOF, only the first EOF of the parameter result set indicates that the CALL's OK packet follows.
 func TestScannerOnOutParams(t *testing.T) {
 	const out = StatusAutocommit | StatusMoreResults | StatusPSOutParams
 	column := AppendColumn(nil, &Column{Name: "b", Type: TypeLong, Charset: 63}, 0)
@@ -284,7 +282,7 @@ func TestScannerOnOutParams(t *testing.T) {
 func TestScannerOnBigRows(t *testing.T) {
 	for _, caps := range []Capability{0, ClientDeprecateEOF} {
 		for _, n := range []int{maxChunk - 10, maxChunk - 9, maxChunk - 8, maxChunk, 2*maxChunk - 9, 2 * maxChunk} {
-			a := &answer{kind: ResponseQuery, caps: caps}
+			a := &responseBuilder{kind: ResponseQuery, caps: caps}
 			a.columns(1)
 			a.row(AppendTextRow(nil, [][]byte{bytes.Repeat([]byte{0xfe}, n)}))
 			a.row(AppendTextRow(nil, [][]byte{[]byte("x")}))
@@ -292,14 +290,14 @@ func TestScannerOnBigRows(t *testing.T) {
 			var s Scanner
 			s.Reset(a.kind, a.caps)
 			got, done, err := feed(&s, a.buf, func() int { return 65521 })
-			if err != nil || !done || got != len(a.buf) || facts(&s) != a.want {
-				t.Errorf("row of %d bytes: %d bytes of %d, done %v, %v; %+v", n, got, len(a.buf), done, err, facts(&s))
+			if err != nil || !done || got != len(a.buf) || exportedFields(&s) != a.want {
+				t.Errorf("row of %d bytes: %d bytes of %d, done %v, %v; %+v", n, got, len(a.buf), done, err, exportedFields(&s))
 			}
 		}
 	}
 }
 
-func TestScannerOnNonsense(t *testing.T) {
+func TestScannerRejectsMalformedResponses(t *testing.T) {
 	frame := func(payload ...byte) []byte { return append(AppendHeader(nil, len(payload), 1), payload...) }
 	tests := []struct {
 		name string
@@ -312,9 +310,9 @@ func TestScannerOnNonsense(t *testing.T) {
 		{"short OK", ResponseQuery, frame(0, 1)},
 		{"short ERR", ResponseQuery, frame(0xff, 1)},
 		{"EOF first", ResponseQuery, frame(0xfe, 0, 0, 2, 0)},
-		{"row where OK is due", ResponseOK, frame(1, 'a')},
+		{"row instead of OK", ResponseOK, frame(1, 'a')},
 		{"no EOF after the definitions", ResponseQuery, append(append(frame(1), frame(3, 'd', 'e', 'f')...), frame(1, 'a')...)},
-		{"short answer to a prepare", ResponsePrepare, frame(0, 1, 0, 0, 0)},
+		{"short prepare response", ResponsePrepare, frame(0, 1, 0, 0, 0)},
 		{"EOF of a wrong length", ResponseFetch, frame(0xfe, 0, 0, 2)},
 	}
 	for _, tt := range tests {
@@ -328,10 +326,8 @@ func TestScannerOnNonsense(t *testing.T) {
 	}
 }
 
-// naive is the scanner's twin: it has all bytes, splits them into logical packets
-// first, and walks these. It returns the length of the answer, or -1 if it is not
-// complete or no answer.
-func naive(p []byte, kind ResponseKind, caps Capability) int {
+// referenceScan is a simple reference implementation of Scanner. It splits the whole input into logical packets and then walks them. It returns the length of the response, or -1 if the response is incomplete or invalid.
+func referenceScan(p []byte, kind ResponseKind, caps Capability) int {
 	var packets [][]byte
 	var ends []int
 	var joined []byte
@@ -359,7 +355,7 @@ type walker struct {
 	at      int
 	kind    ResponseKind
 	caps    Capability
-	ended   bool // by an error
+	ended   bool // an ERR packet ended the response
 }
 
 // next returns the next packet, nil at the end of the bytes.
@@ -419,7 +415,7 @@ func (w *walker) walk() bool {
 	}
 }
 
-// status reads an OK or EOF; -1 if it is none.
+// status returns the status flags of an OK or EOF packet, or -1 for any other packet.
 func (w *walker) status(p []byte) int {
 	if len(p) == 0 || p[0] != packetOK && p[0] != packetEOF {
 		return -1
@@ -515,10 +511,10 @@ func (w *walker) prepare() bool {
 	return true
 }
 
-// FuzzScanner compares the scanner with its twin on any bytes, in any pieces.
+// FuzzScanner compares Scanner with referenceScan on arbitrary input and piece sizes.
 func FuzzScanner(f *testing.F) {
 	for i := range uint64(40) {
-		a := randomAnswer(rand.New(rand.NewPCG(1, i)))
+		a := randomResponse(rand.New(rand.NewPCG(1, i)))
 		f.Add(a.buf, uint8(a.kind), a.caps.Has(ClientDeprecateEOF), a.caps.Has(MariaDBCacheMetadata), uint8(i))
 	}
 	f.Fuzz(func(t *testing.T, data []byte, kind uint8, deprecate, cached bool, piece uint8) {
@@ -530,12 +526,12 @@ func FuzzScanner(f *testing.F) {
 			caps |= MariaDBCacheMetadata
 		}
 		k := ResponseKind(kind % 6)
-		want := naive(data, k, caps)
+		want := referenceScan(data, k, caps)
 		var s Scanner
 		s.Reset(k, caps)
 		n, done, err := feed(&s, data, func() int { return int(piece) + 1 })
 		if done != (want >= 0) || done && n != want {
-			t.Fatalf("scanner: %d bytes, done %v, %v; its twin: %d", n, done, err, want)
+			t.Fatalf("scanner: %d bytes, done %v, %v; reference: %d", n, done, err, want)
 		}
 	})
 }

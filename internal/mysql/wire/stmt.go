@@ -6,10 +6,10 @@ import (
 
 // Flags of COM_STMT_EXECUTE.
 const (
-	CursorReadOnly      byte = 0x01 // answer without rows; COM_STMT_FETCH gets them
+	CursorReadOnly      byte = 0x01 // rows are returned by COM_STMT_FETCH
 	CursorForUpdate     byte = 0x02
 	CursorScrollable    byte = 0x04
-	ParamCountAvailable byte = 0x08 // a count stands before the parameters: ClientQueryAttributes only
+	ParamCountAvailable byte = 0x08 // a count precedes the parameters; ClientQueryAttributes only
 )
 
 // maxAttributes limits the query attributes of one command.
@@ -26,29 +26,25 @@ type Param struct {
 	Type     byte
 	Unsigned bool
 	Null     bool
-	// Long says that the value was sent by COM_STMT_SEND_LONG_DATA: it does not stand in
-	// the COM_STMT_EXECUTE. Clear it to have AppendStmtExecute write the value.
+	// Long is true if the value was sent with COM_STMT_SEND_LONG_DATA and is therefore absent from COM_STMT_EXECUTE. Clear it to have AppendStmtExecute write the value.
 	Long bool
-	// Raw is the value in the binary form of its type, without the length that stands
-	// before strings and times: 1 to 8 bytes of a number, little endian; 0, 4, 7 or 11
-	// bytes of a date, 0, 8 or 12 of a time; the bytes of anything else.
+	// Raw is the binary encoding of the value without a length prefix. A number has 1 to 8 bytes, little endian. A date has 0, 4, 7 or 11 bytes, and a time has 0, 8 or 12. Other types are stored verbatim.
 	Raw []byte
 }
 
-// Attribute is a query attribute: a named value that goes with a statement.
+// Attribute is a query attribute: a named value sent with a statement.
 type Attribute struct {
 	Name string
 	Param
 }
 
-// Execute is a parsed COM_STMT_EXECUTE. Its slices are used again by the next Parse.
+// Execute is a parsed COM_STMT_EXECUTE. The next call to Parse reuses its slices.
 type Execute struct {
 	ID         uint32
 	Flags      byte
 	Iterations uint32
 	Params     []Param
-	// NewTypes are the types of Params if this packet carried them; nil if it relies
-	// on those of the execution before. Keep a copy per handle.
+	// NewTypes contains the types of Params if the packet included them. It is nil if the packet relies on the types of the previous execution, so the caller must keep a copy per statement handle.
 	NewTypes []ParamType
 	Attrs    []Attribute
 
@@ -56,8 +52,7 @@ type Execute struct {
 	types []ParamType
 }
 
-// StmtID returns the statement that a COM_STMT_EXECUTE, CLOSE, RESET, FETCH or
-// SEND_LONG_DATA means.
+// StmtID returns the statement ID from a COM_STMT_EXECUTE, CLOSE, RESET, FETCH or SEND_LONG_DATA payload.
 func StmtID(payload []byte) (uint32, error) {
 	r := reader{p: payload}
 	r.u8()
@@ -75,11 +70,7 @@ func ParseStmtExecute(payload []byte, nparams int, types []ParamType, long [][]b
 	return e, err
 }
 
-// Parse reads COM_STMT_EXECUTE of a statement with nparams parameters on a
-// connection that speaks caps. types are those that the handle's last execution
-// with types had. long holds the parameters that COM_STMT_SEND_LONG_DATA has sent
-// since the last execution (nil where none was): such a value is not in the packet.
-// Raw values are slices of payload and of long.
+// Parse parses COM_STMT_EXECUTE for a statement with nparams parameters, using the negotiated capabilities caps. types contains the parameter types most recently sent for the handle. long contains the values sent with COM_STMT_SEND_LONG_DATA since the last execution, which are absent from the packet; its other elements are nil. Raw values are slices of payload and long.
 func (e *Execute) Parse(payload []byte, nparams int, types []ParamType, long [][]byte, caps Capability) error {
 	r := reader{p: payload}
 	if r.u8() != ComStmtExecute {
@@ -152,8 +143,7 @@ func (e *Execute) readTypes(r *reader, n int, names bool) {
 	}
 }
 
-// AppendStmtExecute appends COM_STMT_EXECUTE with the types of the parameters, for
-// a connection that speaks caps. Attributes are only sent if caps has them.
+// AppendStmtExecute appends COM_STMT_EXECUTE, including the parameter types. Attributes are sent only if caps includes ClientQueryAttributes.
 func AppendStmtExecute(dst []byte, id uint32, flags byte, params []Param, attrs []Attribute, caps Capability) []byte {
 	withAttrs := caps.Has(ClientQueryAttributes)
 	if !withAttrs {
@@ -216,7 +206,7 @@ func (p *Param) appendValue(dst []byte) []byte {
 	return AppendLenencString(dst, p.Raw)
 }
 
-// LongData is a parsed COM_STMT_SEND_LONG_DATA, a command without answer.
+// LongData is a parsed COM_STMT_SEND_LONG_DATA. The command has no response.
 type LongData struct {
 	ID    uint32
 	Param uint16
@@ -244,7 +234,7 @@ func AppendLongData(dst []byte, d LongData) []byte {
 	return append(dst, d.Data...)
 }
 
-// ParseFetch reads COM_STMT_FETCH: the statement and how many rows are wanted.
+// ParseFetch parses COM_STMT_FETCH and returns the statement ID and the requested row count.
 func ParseFetch(payload []byte) (id, rows uint32, err error) {
 	r := reader{p: payload}
 	if r.u8() != ComStmtFetch {
@@ -263,7 +253,7 @@ func AppendFetch(dst []byte, id, rows uint32) []byte {
 	return binary.LittleEndian.AppendUint32(dst, rows)
 }
 
-// Prepared is the first packet of the answer to COM_STMT_PREPARE.
+// Prepared is the first packet of a COM_STMT_PREPARE response.
 type Prepared struct {
 	ID            uint32
 	Columns       int
@@ -272,9 +262,7 @@ type Prepared struct {
 	NoDefinitions bool // ClientOptionalMetadata: the definitions are left out
 }
 
-// ParsePrepared reads the first packet of the answer to COM_STMT_PREPARE. The
-// definitions of the parameters follow, then those of the columns, each block with
-// an EOF unless ClientDeprecateEOF is spoken.
+// ParsePrepared parses the first packet of a COM_STMT_PREPARE response. The parameter definitions follow, and then the column definitions. Each block ends with an EOF unless ClientDeprecateEOF was negotiated.
 func ParsePrepared(payload []byte, caps Capability) (Prepared, error) {
 	r := reader{p: payload}
 	head := r.u8()
@@ -285,12 +273,12 @@ func ParsePrepared(payload []byte, caps Capability) (Prepared, error) {
 		p.NoDefinitions = r.u8() == 0
 	}
 	if r.bad || head != packetOK {
-		return Prepared{}, malformed("answer to a prepare")
+		return Prepared{}, malformed("COM_STMT_PREPARE response")
 	}
 	return p, nil
 }
 
-// AppendPrepared appends the first packet of the answer to COM_STMT_PREPARE.
+// AppendPrepared appends the first packet of a COM_STMT_PREPARE response.
 func AppendPrepared(dst []byte, p Prepared, caps Capability) []byte {
 	dst = append(dst, packetOK)
 	dst = binary.LittleEndian.AppendUint32(dst, p.ID)
@@ -307,8 +295,7 @@ func AppendPrepared(dst []byte, p Prepared, caps Capability) []byte {
 	return dst
 }
 
-// StripQueryAttributes reads COM_QUERY on a connection that speaks caps: the text
-// of the statement, a slice of payload, and the attributes before it, if any.
+// StripQueryAttributes parses COM_QUERY using the negotiated capabilities caps. It returns the statement text, as a slice of payload, and any query attributes.
 func StripQueryAttributes(payload []byte, caps Capability) (query []byte, attrs []Attribute, err error) {
 	r := reader{p: payload}
 	if r.u8() != ComQuery {

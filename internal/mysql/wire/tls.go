@@ -6,22 +6,22 @@ import (
 	"net"
 )
 
-// resumed is a connection of which some bytes were read already.
-type resumed struct {
+// prefixedConn is a net.Conn that first returns bytes that were read ahead.
+type prefixedConn struct {
 	net.Conn
-	early []byte
+	prefix []byte
 }
 
-func (r *resumed) Read(p []byte) (int, error) {
-	if len(r.early) > 0 {
-		n := copy(p, r.early)
-		r.early = r.early[n:]
+func (r *prefixedConn) Read(p []byte) (int, error) {
+	if len(r.prefix) > 0 {
+		n := copy(p, r.prefix)
+		r.prefix = r.prefix[n:]
 		return n, nil
 	}
 	return r.Conn.Read(p)
 }
 
-// unread returns the connection below c with the bytes that c has read too far.
+// unread returns the underlying connection, with c's unconsumed bytes pushed back onto it.
 func (c *Conn) unread() net.Conn {
 	early := append([]byte(nil), c.Buffered()...)
 	c.Discard(len(early))
@@ -29,32 +29,31 @@ func (c *Conn) unread() net.Conn {
 	if len(early) == 0 {
 		return c.nc
 	}
-	return &resumed{c.nc, early}
+	return &prefixedConn{c.nc, early}
 }
 
-// over makes the Conn that goes on with the limits and the sequence of c.
-func (c *Conn) over(nc net.Conn) *Conn {
+// withTransport returns a Conn on nc that inherits c's limits and sequence number.
+func (c *Conn) withTransport(nc net.Conn) *Conn {
 	n := NewConn(nc, c.maxPacket)
 	n.seq, n.writeTimeout = c.seq, c.writeTimeout
 	return n
 }
 
-// startTLS makes c the server's end of a TLS connection. On an error c is returned.
+// startTLS performs the server side of a TLS handshake. On error it returns c.
 func (c *Conn) startTLS(cfg *tls.Config) (*Conn, error) {
 	t := tls.Server(c.unread(), cfg)
-	// The deadline of the connection below limits the handshake.
+	// The deadline of the underlying connection bounds the handshake.
 	if err := t.HandshakeContext(context.Background()); err != nil {
 		return c, err
 	}
-	return c.over(t), nil
+	return c.withTransport(t), nil
 }
 
-// StartTLS makes c the client's end of a TLS connection, after an SSL request was
-// sent. The returned Conn replaces c; ctx limits the handshake.
+// StartTLS performs the client side of a TLS handshake after an SSLRequest has been sent. The returned Conn replaces c. ctx bounds the handshake.
 func (c *Conn) StartTLS(ctx context.Context, cfg *tls.Config) (*Conn, error) {
 	t := tls.Client(c.unread(), cfg)
 	if err := t.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
-	return c.over(t), nil
+	return c.withTransport(t), nil
 }

@@ -1,10 +1,8 @@
-// Package analysis names what is wrong with a shard: a table of conditions over evidence, each with the recovery that
-// mends it or the reason why there is none.
+// Package analysis detects problems in a shard. It evaluates a table of rules against a shard snapshot. Each rule has either a recovery action or advice for the operator.
 //
-// A condition is true, false or unknown; only what is certainly true is a finding that may lead to a recovery, and the
-// fewer facts there are the fewer recoveries there can be: hiding any of them never creates one. The package performs
-// nothing, keeps no state and knows no clock: how long a condition has held, what people have forbidden and what was tried
-// before are the business of packages decision and recovery.
+// A condition is true, false or unknown, and only a true condition can lead to a recovery. The analysis is monotonic: removing facts from a snapshot never causes an additional recovery.
+//
+// The package is pure: it has no side effects, state or clock. Packages decision and recovery take account of how long a condition has held, of operator policy and of earlier attempts.
 package analysis
 
 import (
@@ -17,84 +15,84 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 )
 
-// Code names a row of the table, for people and for scripts. It never changes its meaning.
+// Code identifies a rule for operators and scripts. The meaning of a code never changes.
 type Code string
 
-// Scope says whether a row is about a shard as a whole or about each of its tablets.
+// Scope specifies whether a rule is evaluated once per shard or once per tablet.
 type Scope uint8
 
-// The scopes.
+// Rule scopes.
 const (
-	OfShard Scope = iota
-	OfTablet
+	ShardScope Scope = iota
+	TabletScope
 )
 
-// Recovery is a kind of cure.
+// Recovery is a kind of recovery action.
 type Recovery string
 
-// The recoveries.
+// Recovery actions.
 const (
 	NoRecovery        Recovery = ""
-	EmergencyReparent Recovery = "emergency_reparent" // replace a primary that is lost
-	PlannedReparent   Recovery = "planned_reparent"   // hand the reign over from a server that answers
-	OpenPrimary       Recovery = "open_primary"       // let the primary take writes
-	DetachPrimary     Recovery = "detach_primary"     // forget the source of a primary
-	FenceTablet       Recovery = "fence_tablet"       // close a server that is not the primary to writes
-	SetSource         Recovery = "set_source"         // make a server replicate from the primary
-	StartReplication  Recovery = "start_replication"  // start threads that stopped
-	SetSemiSync       Recovery = "set_semi_sync"      // set one side of semi-sync as the policy wants it
+	EmergencyReparent Recovery = "emergency_reparent" // replace a failed primary
+	PlannedReparent   Recovery = "planned_reparent"   // replace a reachable primary
+	OpenPrimary       Recovery = "open_primary"       // make the primary writable
+	DetachPrimary     Recovery = "detach_primary"     // remove the primary's replication source
+	FenceTablet       Recovery = "fence_tablet"       // block writes on a non-primary
+	SetSource         Recovery = "set_source"         // point a replica at the primary
+	StartReplication  Recovery = "start_replication"  // restart stopped replication threads
+	SetSemiSync       Recovery = "set_semi_sync"      // apply the durability policy
 	SetType           Recovery = "set_type"           // correct a tablet's type in the topology
-	RestoreRecord     Recovery = "restore_record"     // name the last reign in the shard's record, which is older
-	Rejoin            Recovery = "rejoin"             // save what nobody else has to a file, then rewind or copy anew
-	Copy              Recovery = "copy"               // copy a replica anew that lacks nothing of its own
+	RestoreRecord     Recovery = "restore_record"     // update an outdated shard record to the latest term
+	Rejoin            Recovery = "rejoin"             // save errant transactions, then rewind or reclone
+	Copy              Recovery = "copy"               // reclone a replica without errant transactions
 )
 
-// Copies says whether it may take as long as a copy of a server's data, of one tablet alone.
-func (r Recovery) Copies() bool { return r == Rejoin || r == Copy }
+// MayClone reports whether the action may clone a server's data. Such an action can take a long time but affects only one tablet.
+func (r Recovery) MayClone() bool { return r == Rejoin || r == Copy }
 
-// row is one line of the table.
-type row struct {
+// rule detects one kind of problem.
+type rule struct {
 	code  Code
 	scope Scope
-	// says is what it means, in words for people.
-	says string
-	// when is the condition. For rows of a shard the tablet is its primary, which may be one of which nothing is known.
-	when func(*scene, *evidence.Tablet) fact.Truth
-	// cure is the recovery; none says why there is none.
-	cure Recovery
-	none string
-	// given is a further condition for the recovery, given in words by givenSays; nil for none.
-	given     func(*scene, *evidence.Tablet) fact.Truth
-	givenSays string
+	// description explains the problem to the operator.
+	description string
+	// when is the detection condition. A shard-scoped rule receives the primary, which may be a placeholder with no known facts.
+	when func(*analyzer, *evidence.Tablet) fact.Truth
+	// action is the recovery action. For a rule without one, advice explains why and what the operator can do.
+	action Recovery
+	advice string
+	// precondition, if not nil, must also hold before the recovery may run. preconditionText describes it.
+	precondition     func(*analyzer, *evidence.Tablet) fact.Truth
+	preconditionText string
 	// after is how long both conditions must have held.
 	after time.Duration
-	// also is a circumstance that people should hear of, in the words of alsoSays; nothing follows from it. nil for none.
-	also     func(*scene, *evidence.Tablet) fact.Truth
-	alsoSays string
-	// blocks lists what must not be repaired unless this row is certainly false.
+	// detail, if not nil, detects a related circumstance. When it holds, detailText is appended to the description. It does not affect the recovery.
+	detail     func(*analyzer, *evidence.Tablet) fact.Truth
+	detailText string
+	// blocks lists the findings whose recovery is deferred unless this rule is known to be false.
 	blocks []Code
 }
 
-// Verdict is what the table makes of a finding.
-type Verdict uint8
+// Status classifies a finding by whether it can be acted on.
+type Status uint8
 
-// The verdicts.
+// Finding statuses.
 const (
-	Unclear     Verdict = iota // nobody can tell whether it is so
-	Observed                   // it is so, and no recovery exists for it
-	Unconfirmed                // it is so, and what the recovery depends on is not, or not known
-	HeldBack                   // it is so, and another finding must be dealt with or ruled out first
-	Repair                     // it is so, and the recovery is right
+	Unclear     Status = iota // the condition is unknown
+	Observed                  // true, but the rule has no recovery action
+	Unconfirmed               // true, but the precondition is false or unknown
+	Deferred                  // true, but another finding must be resolved or ruled out first
+	Repair                    // true, and the recovery action applies
 )
 
-// String is the verdict in a word.
-func (v Verdict) String() string {
+// String returns the name of the status.
+func (v Status) String() string {
 	switch v {
 	case Observed:
 		return "observed"
 	case Unconfirmed:
 		return "unconfirmed"
-	case HeldBack:
+	case Deferred:
 		return "held back"
 	case Repair:
 		return "repair"
@@ -102,63 +100,63 @@ func (v Verdict) String() string {
 	return "unclear"
 }
 
-// Used is a fact that an analysis looked at.
-type Used struct {
-	// Subject is a tablet's alias or "shard"; Name the fact's, such as "server.running".
+// UsedFact is a fact that a rule read.
+type UsedFact struct {
+	// Subject is a tablet alias or "shard". Name identifies the fact, such as "server.running".
 	Subject, Name string
-	// Text is the value with its source and time, or why it is not known.
+	// Text is the value with its source and time, or the reason why it is unknown.
 	Text  string
 	Known bool
-	// Value, Source and At are the parts of Text of a known fact: At is zero and Source empty where nobody said.
+	// Value, Source and At are the components of Text for a known fact. Source and At are zero if they were not recorded.
 	Value, Source string
 	At            time.Time
 }
 
-// String is for people.
-func (u Used) String() string { return u.Subject + " " + u.Name + ": " + u.Text }
+// String formats the fact for display.
+func (u UsedFact) String() string { return u.Subject + " " + u.Name + ": " + u.Text }
 
-// Finding is a row of the table that holds, or of which nobody can tell.
+// Finding is the result of a rule whose condition is true or unknown.
 type Finding struct {
 	Code  Code
 	Scope Scope
-	// Tablet is whom it is about: of a finding about a shard its primary, empty if nobody knows who that is.
+	// Tablet is the alias of the affected tablet. For a shard-scoped finding it is the primary, or empty if the primary is unknown.
 	Tablet string
-	// Says is what it means, with circumstances that are known; Verdict and Why what follows and for which reason.
-	Says    string
-	Verdict Verdict
-	Why     string
-	// Cure is the recovery of the row, also where it must not run now; After is how long the finding must have lasted.
-	Cure  Recovery
-	After time.Duration
+	// Description explains the problem, including any known detail. Status classifies the finding, and Reason explains the status.
+	Description string
+	Status      Status
+	Reason      string
+	// Action is the rule's recovery action. It is set even if the action must not run now. After is how long the finding must persist before the action runs.
+	Action Recovery
+	After  time.Duration
 	// Priority orders recoveries: 0 comes first.
 	Priority int
-	// Used are the facts that were looked at, the unknown ones too.
-	Used []Used
+	// Facts lists the facts that the rule read, including unknown ones.
+	Facts []UsedFact
 }
 
-// Key identifies a finding from one look to the next.
+// Key identifies a finding across analysis passes.
 func (f Finding) Key() string { return string(f.Code) + "@" + f.Tablet }
 
-// Unknown are the facts that are missing.
-func (f Finding) Unknown() []Used {
-	return slices.DeleteFunc(slices.Clone(f.Used), func(u Used) bool { return u.Known })
+// UnknownFacts returns the facts that the rule read but that were unknown.
+func (f Finding) UnknownFacts() []UsedFact {
+	return slices.DeleteFunc(slices.Clone(f.Facts), func(u UsedFact) bool { return u.Known })
 }
 
-// String is one line for people.
+// String formats the finding as one line.
 func (f Finding) String() string {
-	who := f.Tablet
-	if who == "" {
-		who = "shard"
+	subject := f.Tablet
+	if subject == "" {
+		subject = "shard"
 	}
-	return fmt.Sprintf("%s (%s): %s; %s: %s", f.Code, who, f.Says, f.Verdict, f.Why)
+	return fmt.Sprintf("%s (%s): %s; %s: %s", f.Code, subject, f.Description, f.Status, f.Reason)
 }
 
-// Analyse looks at everything that the table knows, in its order, and returns what holds and what nobody can tell.
-func Analyse(w *evidence.World) []Finding {
-	s := newScene(w)
+// Analyze evaluates all rules in priority order and returns a finding for each condition that is true or unknown.
+func Analyze(w *evidence.Snapshot) []Finding {
+	s := newAnalyzer(w)
 	states := s.evaluate()
 	var out []Finding
-	for i, r := range table {
+	for i, r := range rules {
 		for _, c := range states[i] {
 			if c.state != fact.False {
 				out = append(out, s.finding(i, r, c, states))
@@ -168,84 +166,84 @@ func Analyse(w *evidence.World) []Finding {
 	return out
 }
 
-// instance is one row for one tablet.
-type instance struct {
+// ruleResult is the result of one rule for one tablet.
+type ruleResult struct {
 	tablet *evidence.Tablet
 	state  fact.Truth
 }
 
-// evaluate gives each row's truth for the shard or for each of its tablets.
-func (s *scene) evaluate() [][]instance {
-	out := make([][]instance, len(table))
-	for i, r := range table {
-		if r.scope == OfShard {
-			out[i] = []instance{{s.primary, r.when(s, s.primary)}}
+// evaluate evaluates each rule's condition, for the shard or for every tablet depending on the rule's scope.
+func (s *analyzer) evaluate() [][]ruleResult {
+	out := make([][]ruleResult, len(rules))
+	for i, r := range rules {
+		if r.scope == ShardScope {
+			out[i] = []ruleResult{{s.primary, r.when(s, s.primary)}}
 			continue
 		}
-		for _, t := range s.w.Tablets {
-			out[i] = append(out[i], instance{t, r.when(s, t)})
+		for _, t := range s.snapshot.Tablets {
+			out[i] = append(out[i], ruleResult{t, r.when(s, t)})
 		}
 	}
 	return out
 }
 
-func (s *scene) finding(i int, r row, c instance, states [][]instance) Finding {
-	f := Finding{Code: r.code, Scope: r.scope, Tablet: c.tablet.Alias, Says: r.says, Cure: r.cure, After: r.after, Priority: i}
-	s.trace = &trace{used: make([]Used, 0, usual)}
+func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) Finding {
+	f := Finding{Code: r.code, Scope: r.scope, Tablet: c.tablet.Alias, Description: r.description, Action: r.action, After: r.after, Priority: i}
+	s.trace = &trace{used: make([]UsedFact, 0, typicalFactCount)}
 	r.when(s, c.tablet)
-	given := fact.True
-	if r.given != nil && c.state == fact.True {
-		given = r.given(s, c.tablet)
+	precondition := fact.True
+	if r.precondition != nil && c.state == fact.True {
+		precondition = r.precondition(s, c.tablet)
 	}
-	f.Used, s.trace = s.trace.used, nil
+	f.Facts, s.trace = s.trace.used, nil
 	switch {
 	case c.state == fact.Unknown:
-		f.Verdict, f.Why = Unclear, "facts are missing: "+f.missing()
-	case r.cure == NoRecovery:
-		f.Verdict, f.Why = Observed, r.none
-	case given == fact.False:
-		f.Verdict, f.Why = Unconfirmed, "it is not so that "+r.givenSays
-	case given == fact.Unknown:
-		f.Verdict, f.Why = Unconfirmed, "nobody can tell whether "+r.givenSays+"; missing: "+f.missing()
+		f.Status, f.Reason = Unclear, "missing facts: "+f.missingFacts()
+	case r.action == NoRecovery:
+		f.Status, f.Reason = Observed, r.advice
+	case precondition == fact.False:
+		f.Status, f.Reason = Unconfirmed, "recovery precondition not met: "+r.preconditionText
+	case precondition == fact.Unknown:
+		f.Status, f.Reason = Unconfirmed, "cannot determine whether "+r.preconditionText+"; missing: "+f.missingFacts()
 	default:
-		f.Verdict, f.Why = Repair, "all that it depends on is known"
+		f.Status, f.Reason = Repair, "all recovery preconditions are met"
 		if by := s.blockedBy(r.code, c.tablet, states); by != "" {
-			f.Verdict, f.Why = HeldBack, by
+			f.Status, f.Reason = Deferred, by
 		}
 	}
-	if r.also != nil && c.state == fact.True {
-		s.trace = &trace{used: slices.Clone(f.Used)}
-		if r.also(s, c.tablet).IsTrue() {
-			f.Says, f.Used = f.Says+", and "+r.alsoSays, s.trace.used
+	if r.detail != nil && c.state == fact.True {
+		s.trace = &trace{used: slices.Clone(f.Facts)}
+		if r.detail(s, c.tablet).IsTrue() {
+			f.Description, f.Facts = f.Description+", and "+r.detailText, s.trace.used
 		}
 		s.trace = nil
 	}
 	return f
 }
 
-// blockedBy says which row stands in the way of a recovery; empty if none does.
-func (s *scene) blockedBy(code Code, t *evidence.Tablet, states [][]instance) string {
-	for i, r := range table {
+// blockedBy returns a message naming the rule that defers the recovery for code, or "" if there is none.
+func (s *analyzer) blockedBy(code Code, t *evidence.Tablet, states [][]ruleResult) string {
+	for i, r := range rules {
 		if !slices.Contains(r.blocks, code) {
 			continue
 		}
 		for _, c := range states[i] {
-			if c.state == fact.False || r.scope == OfTablet && c.tablet != t {
+			if c.state == fact.False || r.scope == TabletScope && c.tablet != t {
 				continue
 			}
 			if c.state == fact.True {
-				return fmt.Sprintf("%s comes first", r.code)
+				return fmt.Sprintf("%s must be resolved first", r.code)
 			}
-			return fmt.Sprintf("nobody can tell whether there is %s, which would come first", r.code)
+			return fmt.Sprintf("cannot rule out %s, which would have to be resolved first", r.code)
 		}
 	}
 	return ""
 }
 
-// missing names the facts that are.
-func (f Finding) missing() string {
+// missingFacts returns the comma-separated names of the unknown facts.
+func (f Finding) missingFacts() string {
 	var out strings.Builder
-	for _, u := range f.Used {
+	for _, u := range f.Facts {
 		if u.Known {
 			continue
 		}
@@ -257,42 +255,41 @@ func (f Finding) missing() string {
 	return out.String()
 }
 
-// About is a row of the table, for documentation and for those who ask what an older agent's silence turns off.
-type About struct {
-	Code  Code
-	Scope Scope
-	Says  string
-	Cure  Recovery
-	// Why is what a recovery depends on, or why there is none.
-	Why string
-	// Also is what is said besides, if it is known to be so.
-	Also string
-	// After is how long it must have been so before it is repaired.
+// RuleInfo describes a rule. It is used to generate documentation and to determine which rules are disabled when an older agent does not report a fact.
+type RuleInfo struct {
+	Code        Code
+	Scope       Scope
+	Description string
+	Action      Recovery
+	// Reason is the precondition of the recovery, or the advice of a rule without a recovery.
+	Reason string
+	// Detail is appended to the description when it is known to apply.
+	Detail string
+	// After is how long the condition must persist before the recovery runs.
 	After time.Duration
-	// Needs lists the facts that are looked at: those of the shard and of the tablet itself by their names, others as primary's or replica's.
+	// Needs lists the facts that the rule reads. Facts of the shard and of the tablet itself are unqualified. Others are prefixed with "primary's" or "replica's".
 	Needs []string
 }
 
-// Table describes all rows in order of their priority. Which facts a row looks at is found by letting it look at a shard of which
-// nothing is known but who its tablets are.
-func Table() []About {
-	var out []About
-	for _, r := range table {
+// Rules describes all rules in priority order. It finds the facts that a rule reads by tracing the rule on a snapshot in which only the tablet list and the primary are known.
+func Rules() []RuleInfo {
+	var out []RuleInfo
+	for _, r := range rules {
 		self, other, primary := "self", "primary", "primary"
-		if r.scope == OfShard {
+		if r.scope == ShardScope {
 			other, primary = "replica", "self"
 		}
-		blank := &evidence.World{
+		blank := &evidence.Snapshot{
 			Release: "0.0.0", Tablets: []*evidence.Tablet{{Alias: self}, {Alias: other}},
 			Listed: fact.Known(true, time.Time{}, ""), Primary: fact.Known(primary, time.Time{}, ""),
 		}
-		s := newScene(blank)
+		s := newAnalyzer(blank)
 		s.trace = new(trace)
 		r.when(s, blank.Tablets[0])
-		a := About{Code: r.code, Scope: r.scope, Says: r.says, Cure: r.cure, After: r.after, Why: r.none, Also: r.alsoSays}
-		if r.given != nil {
-			r.given(s, blank.Tablets[0])
-			a.Why = "only if " + r.givenSays
+		a := RuleInfo{Code: r.code, Scope: r.scope, Description: r.description, Action: r.action, After: r.after, Reason: r.advice, Detail: r.detailText}
+		if r.precondition != nil {
+			r.precondition(s, blank.Tablets[0])
+			a.Reason = "only if " + r.preconditionText
 		}
 		for _, u := range s.trace.used {
 			name := u.Name

@@ -22,84 +22,83 @@ func find(fs []analysis.Finding, code analysis.Code, tablet string) (analysis.Fi
 	return fs[i], true
 }
 
-func TestRows(t *testing.T) {
+func TestRules(t *testing.T) {
 	for _, flavor := range []string{"mysql", "mariadb"} {
 		for _, e := range examples() {
-			t.Run(flavor+"/"+string(e.code), func(t *testing.T) { checkRow(t, flavor, e) })
+			t.Run(flavor+"/"+string(e.code), func(t *testing.T) { checkRule(t, flavor, e) })
 		}
 	}
 }
 
-func checkRow(t *testing.T, flavor string, e example) {
-	look := func(change func(world)) (analysis.Finding, bool) {
+func checkRule(t *testing.T, flavor string, e example) {
+	analyze := func(change func(testShard)) (analysis.Finding, bool) {
 		s := et.New(flavor)
 		change(s)
-		return find(analysis.Analyse(s.Build()), e.code, e.tablet)
+		return find(analysis.Analyze(s.Build()), e.code, e.tablet)
 	}
-	about := row(t, e.code)
-	f, ok := look(e.yes)
+	info := rule(t, e.code)
+	f, ok := analyze(e.yes)
 	if e.only != "" && e.only != flavor {
 		if ok {
-			t.Errorf("of the other family: %v", f)
+			t.Errorf("unexpected finding for this flavor: %v", f)
 		}
 		return
 	}
-	if !ok || (about.Cure == analysis.NoRecovery) != (f.Verdict == analysis.Observed) || f.Verdict == analysis.Unclear || f.Verdict == analysis.Unconfirmed {
+	if !ok || (info.Action == analysis.NoRecovery) != (f.Status == analysis.Observed) || f.Status == analysis.Unclear || f.Status == analysis.Unconfirmed {
 		t.Errorf("positive: found %v, %v", ok, f)
 	}
-	if f.Why == "" || f.Says == "" || len(f.Used) == 0 || len(f.Used) == len(f.Unknown()) {
+	if f.Reason == "" || f.Description == "" || len(f.Facts) == 0 || len(f.Facts) == len(f.UnknownFacts()) {
 		t.Errorf("positive: without reason or evidence: %+v", f)
 	}
-	if f, ok := look(e.no); ok {
+	if f, ok := analyze(e.no); ok {
 		t.Errorf("negative: %v", f)
 	}
 	s := et.New(flavor)
 	e.unclear(s)
-	i := slices.IndexFunc(analysis.Analyse(s.Build()), func(f analysis.Finding) bool {
-		return f.Code == e.code && f.Verdict == analysis.Unclear && len(f.Unknown()) > 0 && strings.Contains(f.Why, "missing")
+	i := slices.IndexFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool {
+		return f.Code == e.code && f.Status == analysis.Unclear && len(f.UnknownFacts()) > 0 && strings.Contains(f.Reason, "missing")
 	})
 	if i < 0 {
-		t.Errorf("unknown: not said: %v", analysis.Analyse(s.Build()))
+		t.Errorf("unknown: no unclear finding in %v", analysis.Analyze(s.Build()))
 	}
 	if e.unconfirmed == nil {
 		return
 	}
-	if f, ok := look(e.unconfirmed); !ok || f.Verdict != analysis.Unconfirmed || f.Cure != about.Cure {
+	if f, ok := analyze(e.unconfirmed); !ok || f.Status != analysis.Unconfirmed || f.Action != info.Action {
 		t.Errorf("unconfirmed: found %v, %v", ok, f)
 	}
 }
 
-// TestLagOnPurpose: nobody is told that a replica catches up which is told to stay behind.
-func TestLagOnPurpose(t *testing.T) {
-	for delay, says := range map[*durationpb.Duration]bool{seconds(3600): true, seconds(0): false, nil: false} {
+// TestDelayedReplicaIsLabeled checks that the lag finding of a delayed replica mentions the configured delay.
+func TestDelayedReplicaIsLabeled(t *testing.T) {
+	for delay, wantLabel := range map[*durationpb.Duration]bool{seconds(3600): true, seconds(0): false, nil: false} {
 		s := et.New("mariadb")
 		s.Status(et.Near).Lag.HeartbeatLag, s.Status(et.Near).Replication.Delay = seconds(3600), delay
-		f, ok := find(analysis.Analyse(s.Build()), analysis.ReplicaLagging, et.Near)
-		if !ok || f.Verdict != analysis.Observed || strings.Contains(f.Says, "on purpose") != says {
+		f, ok := find(analysis.Analyze(s.Build()), analysis.ReplicaLagging, et.Near)
+		if !ok || f.Status != analysis.Observed || strings.Contains(f.Description, "on purpose") != wantLabel {
 			t.Errorf("a delay of %v: %v, %v", delay, ok, f)
 		}
 	}
 }
 
-// TestDisowned: a MariaDB server whose whole reign nobody has got is unknown to the next primary's log. That its transactions are errant shows when
-// that turns it away.
-func TestDisowned(t *testing.T) {
-	for _, told := range []bool{false, true} {
+// TestErrantDetectedWhenSourceRejectsGTID covers a former MariaDB primary none of whose transactions were replicated. Its server ID is absent from the new primary's binlog, so the transactions are detected as errant only when the new primary rejects its position.
+func TestErrantDetectedWhenSourceRejectsGTID(t *testing.T) {
+	for _, rejected := range []bool{false, true} {
 		s := et.New("mariadb")
 		p, st := s.Status(et.Primary).Server, s.Status(et.Near)
 		p.BinlogState = p.Executed
 		st.ReignTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"), proto.String("0-777-2")
-		if r := st.Replication; told {
+		if r := st.Replication; rejected {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236), proto.String("0-777-2, which is not in the master's binlog")
 		}
-		found := analysis.Analyse(s.Build())
-		if slices.ContainsFunc(found, func(f analysis.Finding) bool { return f.Cure == analysis.Rejoin && f.Verdict == analysis.Repair }) != told {
-			t.Errorf("turned away %v: %v", told, found)
+		found := analysis.Analyze(s.Build())
+		if slices.ContainsFunc(found, func(f analysis.Finding) bool { return f.Action == analysis.Rejoin && f.Status == analysis.Repair }) != rejected {
+			t.Errorf("rejected=%v: %v", rejected, found)
 		}
 	}
 }
 
-// TestDiskOfDeadServer: who reads why a server was replaced, or is down, learns of its disk, and what follows is the same.
+// TestDiskOfDeadServer checks that the finding for a dead server mentions a failed disk, and that its status and reason stay the same.
 func TestDiskOfDeadServer(t *testing.T) {
 	for _, c := range []struct {
 		code   analysis.Code
@@ -109,7 +108,7 @@ func TestDiskOfDeadServer(t *testing.T) {
 			s := et.New("mysql")
 			s.KillServer(c.tablet)
 			disk(s.Status(c.tablet).Server)
-			f, _ := find(analysis.Analyse(s.Build()), c.code, c.tablet)
+			f, _ := find(analysis.Analyze(s.Build()), c.code, c.tablet)
 			return f
 		}
 		plain := dead(func(*tabletv1.ServerStatus) {})
@@ -118,16 +117,16 @@ func TestDiskOfDeadServer(t *testing.T) {
 			"read-only": func(sv *tabletv1.ServerStatus) { sv.DiskReadOnly = proto.Bool(true) },
 		} {
 			f := dead(disk)
-			if f.Says != plain.Says+", and its disk is full or takes no writes" || f.Verdict != plain.Verdict || f.Why != plain.Why {
-				t.Errorf("%s, %s: %v; with room on the disk: %v", c.code, name, f, plain)
+			if f.Description != plain.Description+", and its disk is full or read-only" || f.Status != plain.Status || f.Reason != plain.Reason {
+				t.Errorf("%s, %s: %v; with a healthy disk: %v", c.code, name, f, plain)
 			}
-			if !slices.ContainsFunc(f.Used, func(u analysis.Used) bool { return strings.HasPrefix(u.Name, "server.disk_") && u.Known }) {
-				t.Errorf("%s, %s: the disk is not among what was looked at: %v", c.code, name, f.Used)
+			if !slices.ContainsFunc(f.Facts, func(u analysis.UsedFact) bool { return strings.HasPrefix(u.Name, "server.disk_") && u.Known }) {
+				t.Errorf("%s, %s: no disk fact in %v", c.code, name, f.Facts)
 			}
 		}
 		unknown := dead(func(sv *tabletv1.ServerStatus) { sv.DiskFreeBytes, sv.DiskReadOnly = nil, nil })
-		if unknown.Says != plain.Says || unknown.Why != plain.Why || len(unknown.Used) != len(plain.Used) {
-			t.Errorf("%s, nothing known of the disk: %v", c.code, unknown)
+		if unknown.Description != plain.Description || unknown.Reason != plain.Reason || len(unknown.Facts) != len(plain.Facts) {
+			t.Errorf("%s, disk state unknown: %v", c.code, unknown)
 		}
 	}
 }
@@ -149,142 +148,141 @@ func TestLowOnDisk(t *testing.T) {
 	}
 }
 
-func row(t *testing.T, code analysis.Code) analysis.About {
+func rule(t *testing.T, code analysis.Code) analysis.RuleInfo {
 	t.Helper()
-	for _, a := range analysis.Table() {
+	for _, a := range analysis.Rules() {
 		if a.Code == code {
 			return a
 		}
 	}
-	t.Fatalf("no row %s", code)
-	return analysis.About{}
+	t.Fatalf("no rule %s", code)
+	return analysis.RuleInfo{}
 }
 
-// TestEveryRowHasExamples: a row cannot be added without a positive, a negative and an unknown test.
-func TestEveryRowHasExamples(t *testing.T) {
+// TestEveryRuleHasExamples requires a true, a false and an unknown example for every rule.
+func TestEveryRuleHasExamples(t *testing.T) {
 	seen := map[analysis.Code]example{}
 	for _, e := range examples() {
 		seen[e.code] = e
 	}
 	codes := map[analysis.Code]bool{}
-	for _, a := range analysis.Table() {
+	for _, a := range analysis.Rules() {
 		if codes[a.Code] {
-			t.Errorf("%s is there twice", a.Code)
+			t.Errorf("duplicate rule %s", a.Code)
 		}
 		codes[a.Code] = true
 		e := seen[a.Code]
 		if e.yes == nil || e.no == nil || e.unclear == nil {
 			t.Errorf("%s lacks an example of true, false or unknown", a.Code)
 		}
-		if strings.HasPrefix(a.Why, "only if") != (e.unconfirmed != nil) {
-			t.Errorf("%s: its recovery depends on more (%q), and there must be an example of that: %v", a.Code, a.Why, e.unconfirmed != nil)
+		if strings.HasPrefix(a.Reason, "only if") != (e.unconfirmed != nil) {
+			t.Errorf("%s: a rule needs an unconfirmed example if and only if it has a precondition (%q); has example: %v", a.Code, a.Reason, e.unconfirmed != nil)
 		}
-		if a.Says == "" || len(a.Needs) == 0 || (a.Cure == analysis.NoRecovery) == (a.Why == "" || strings.HasPrefix(a.Why, "only if")) {
-			t.Errorf("%s: words are missing: %+v", a.Code, a)
+		if a.Description == "" || len(a.Needs) == 0 || (a.Action == analysis.NoRecovery) == (a.Reason == "" || strings.HasPrefix(a.Reason, "only if")) {
+			t.Errorf("%s: incomplete description: %+v", a.Code, a)
 		}
 	}
 	for code := range seen {
 		if !codes[code] {
-			t.Errorf("%s has examples and is no row", code)
+			t.Errorf("%s has examples but no rule", code)
 		}
 	}
 }
 
-// TestHealthy: nothing is found in a healthy shard, also with agents of the release before, and nothing is repaired when nothing
-// is known.
+// TestHealthy checks that no problem is detected in a healthy shard, even with agents of the previous release or without any status reports.
 func TestHealthy(t *testing.T) {
 	for _, flavor := range []string{"mysql", "mariadb"} {
 		s := et.New(flavor)
-		if got := analysis.Analyse(s.Build()); len(got) != 0 {
+		if got := analysis.Analyze(s.Build()); len(got) != 0 {
 			t.Errorf("%s: %v", flavor, got)
 		}
 		for _, alias := range et.Aliases() {
-			s.Older(alias)
+			s.DowngradeAgent(alias)
 		}
-		for _, f := range analysis.Analyse(s.Build()) {
-			if f.Verdict != analysis.Unclear {
+		for _, f := range analysis.Analyze(s.Build()) {
+			if f.Status != analysis.Unclear {
 				t.Errorf("%s, older agents: %v", flavor, f)
 			}
 		}
 		s.Reports = nil
-		for _, f := range analysis.Analyse(s.Build()) {
-			if f.Verdict != analysis.Unclear {
+		for _, f := range analysis.Analyze(s.Build()) {
+			if f.Status != analysis.Unclear {
 				t.Errorf("%s, nothing reported: %v", flavor, f)
 			}
 		}
 	}
 }
 
-// TestOlderAgents: what really happens is still seen with agents of the release before.
+// TestOlderAgents checks that real failures are detected with agents of the previous release.
 func TestOlderAgents(t *testing.T) {
-	faults := map[analysis.Code]func(world){
-		analysis.PrimaryServerDead:    func(s world) { s.KillServer(et.Primary) },
-		analysis.PrimaryProcessesDead: func(s world) { s.KillProcesses(et.Primary) },
-		analysis.PrimaryHostDead:      func(s world) { s.KillHost(et.Primary); s.ExpireLease() },
-		analysis.ReplicationNotSet:    func(s world) { s.Status(et.Near).Replication.Configured = new(bool) },
-		analysis.ReplicaWritable:      func(s world) { s.Status(et.Near).Server.ReadOnly = new(bool) },
+	faults := map[analysis.Code]func(testShard){
+		analysis.PrimaryServerDead:    func(s testShard) { s.KillServer(et.Primary) },
+		analysis.PrimaryProcessesDead: func(s testShard) { s.KillProcesses(et.Primary) },
+		analysis.PrimaryHostDead:      func(s testShard) { s.KillHost(et.Primary); s.ExpireLease() },
+		analysis.ReplicationNotSet:    func(s testShard) { s.Status(et.Near).Replication.Configured = new(bool) },
+		analysis.ReplicaWritable:      func(s testShard) { s.Status(et.Near).Server.ReadOnly = new(bool) },
 	}
 	for code, fault := range faults {
 		s := et.New("mysql")
 		fault(s)
 		for _, alias := range et.Aliases() {
-			s.Older(alias)
+			s.DowngradeAgent(alias)
 		}
-		found := slices.ContainsFunc(analysis.Analyse(s.Build()), func(f analysis.Finding) bool { return f.Code == code && f.Verdict == analysis.Repair })
+		found := slices.ContainsFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool { return f.Code == code && f.Status == analysis.Repair })
 		if !found {
-			t.Errorf("%s is not repaired: %v", code, analysis.Analyse(s.Build()))
+			t.Errorf("%s is not repaired: %v", code, analysis.Analyze(s.Build()))
 		}
 	}
 }
 
-// order is a world in which one finding comes before another.
-type order struct {
+// priorityCase is a scenario in which one finding takes priority over another.
+type priorityCase struct {
 	name   string
-	change func(world)
-	want   map[analysis.Code]analysis.Verdict
+	change func(testShard)
+	want   map[analysis.Code]analysis.Status
 }
 
-func orders() []order {
-	stopped := func(s world) { receiverStops(s, et.Near, 0, "") }
-	purged := func(s world) {
+func priorityCases() []priorityCase {
+	stopped := func(s testShard) { receiverStops(s, et.Near, 0, "") }
+	purged := func(s testShard) {
 		receiverStops(s, et.Near, 1236, "Could not find GTID state requested by slave in any binlog files.")
 	}
-	return []order{
-		{"a dead primary before its replicas", all(stopped, func(s world) {
+	return []priorityCase{
+		{"dead primary takes priority over replicas", all(stopped, func(s testShard) {
 			s.Status(et.Near).Replication.SourceHost = proto.String("10.0.0.9")
 			s.KillServer(et.Primary)
-		}), map[analysis.Code]analysis.Verdict{analysis.PrimaryServerDead: analysis.Repair}},
-		{"a server that came up before it was to reign", func(s world) {
-			s.KillServer(et.Primary) // as its agent reported before it heard of its reign
+		}), map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Repair}},
+		{"server-down report predates the promotion", func(s testShard) {
+			s.KillServer(et.Primary) // reported before the agent saw its new term
 			s.Status(et.Primary).Term = proto.Uint64(et.Term - 1)
-			for _, alias := range et.Followers() { // they connect for the first time
+			for _, alias := range et.Replicas() { // first connection attempt
 				r := s.Status(alias).Replication
 				r.Receiver, r.LastIoErrno, r.LastIoError, r.SilentFor = proto.String("Connecting"), proto.Uint32(0), proto.String(""), nil
 			}
-		}, map[analysis.Code]analysis.Verdict{analysis.PrimaryServerDead: analysis.Unconfirmed}},
-		{"transactions of its own before its threads", all(errant, stopped),
-			map[analysis.Code]analysis.Verdict{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.HeldBack}},
-		{"transactions of its own before it is copied", all(errant, func(s world) { applierStops(s, et.Near, 1205) }, purged),
-			map[analysis.Code]analysis.Verdict{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaFailingForNow: analysis.HeldBack}},
-		{"nobody knows of transactions of its own", all(stopped, func(s world) { s.Status(et.Near).Server.Executed = nil }),
-			map[analysis.Code]analysis.Verdict{analysis.ErrantTransactions: analysis.Unclear, analysis.ReplicaStopped: analysis.HeldBack}},
-		{"problems of two tablets are mended side by side", all(errant, func(s world) { receiverStops(s, et.Far, 0, "") }),
-			map[analysis.Code]analysis.Verdict{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Repair}},
-		{"several problems of one tablet are all seen", func(s world) {
+		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
+		{"errant transactions take priority over stopped threads", all(errant, stopped),
+			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Deferred}},
+		{"errant transactions take priority over recloning", all(errant, func(s testShard) { applierStops(s, et.Near, 1205) }, purged),
+			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaFailingForNow: analysis.Deferred}},
+		{"errant transactions are unknown", all(stopped, func(s testShard) { s.Status(et.Near).Server.Executed = nil }),
+			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Unclear, analysis.ReplicaStopped: analysis.Deferred}},
+		{"two tablets are repaired independently", all(errant, func(s testShard) { receiverStops(s, et.Far, 0, "") }),
+			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Repair}},
+		{"all problems of one tablet are reported", func(s testShard) {
 			s.Status(et.Near).Server.ReadOnly = new(bool)
 			s.Status(et.Near).Replication.Configured = new(bool)
-		}, map[analysis.Code]analysis.Verdict{analysis.ReplicaWritable: analysis.Repair, analysis.ReplicationNotSet: analysis.Repair}},
+		}, map[analysis.Code]analysis.Status{analysis.ReplicaWritable: analysis.Repair, analysis.ReplicationNotSet: analysis.Repair}},
 	}
 }
 
-// TestOrder: what is repaired first holds back what it would change anyway.
-func TestOrder(t *testing.T) {
-	for _, tt := range orders() {
+// TestPriority checks that a higher-priority finding defers the repairs that its recovery would supersede.
+func TestPriority(t *testing.T) {
+	for _, tt := range priorityCases() {
 		s := et.New("mysql")
 		tt.change(s)
-		fs := analysis.Analyse(s.Build())
+		fs := analysis.Analyze(s.Build())
 		for code, want := range tt.want {
-			i := slices.IndexFunc(fs, func(f analysis.Finding) bool { return f.Code == code && f.Verdict == want })
+			i := slices.IndexFunc(fs, func(f analysis.Finding) bool { return f.Code == code && f.Status == want })
 			if i < 0 {
 				t.Errorf("%s: %s is not %s: %v", tt.name, code, want, fs)
 			}

@@ -10,48 +10,56 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write docs/findings.md anew from the table")
+var rewrite = flag.Bool("rewrite", false, "regenerate docs/findings.md from the rules")
 
 const head = `# Findings
 
-What the orchestrator can find wrong with a shard, what it does about it, and the facts that it looks at. A finding is true, false or
-*unclear*; only what is certainly true may be repaired, so a fact that an older agent does not report can turn a finding off and
-can never start a recovery. What comes first in this list is repaired first; while a lost primary is not certainly ruled out, what its
-replacement changes anyway is left alone.
+This page lists the problems that the orchestrator detects in a shard, the recovery action for each, and the facts
+that each rule reads.
 
-A recovery must also be allowed: not in observe mode, not frozen, not under maintenance (a lost primary is replaced all the same), no other
-recovery of the shard under way, a pause since the last one of the same cause. After an emergency reparent that failed
-the next one for the same reason needs new evidence or a person.
+A rule's condition is true, false or *unclear*. Only a true condition can start a recovery. If an older agent does not
+report a fact, a rule may be disabled, but the missing fact never causes a recovery.
 
-Facts without an owner are the shard's, or those of the tablet that the finding is about. This file is written from the table in
+Findings are listed and repaired in priority order. Until a primary failure is ruled out, the orchestrator defers the
+repairs that a failover would supersede.
+
+A recovery starts only if policy allows it:
+
+- The orchestrator is not in observe mode, and recoveries are not frozen.
+- The shard is not under maintenance. A failed primary is replaced even during maintenance.
+- No other recovery is running on the shard.
+- The cooldown since the last recovery for the same cause has passed.
+- After a failed emergency reparent, another one for the same cause needs new evidence or an operator's acknowledgement.
+
+Unqualified fact names refer to the shard or to the affected tablet. This file is generated from the rules in
 ` + "`internal/orch/analysis` (`go test ./internal/orch/analysis -rewrite`)" + `.
 `
 
-// document is docs/findings.md.
+// document returns the expected contents of docs/findings.md.
 func document() string {
 	var b strings.Builder
 	b.WriteString(head)
-	for _, a := range analysis.Table() {
+	for _, a := range analysis.Rules() {
 		scope := "the shard"
-		if a.Scope == analysis.OfTablet {
+		if a.Scope == analysis.TabletScope {
 			scope = "each tablet"
 		}
-		fmt.Fprintf(&b, "\n## %s\nOf %s: %s.\n\n", a.Code, scope, a.Says)
+		fmt.Fprintf(&b, "\n## %s\nOf %s: %s.\n\n", a.Code, scope, a.Description)
 		switch {
-		case a.Cure == analysis.NoRecovery:
-			fmt.Fprintf(&b, "*No recovery*: %s.", a.Why)
-		case a.Why != "":
-			fmt.Fprintf(&b, "*Recovery*: `%s`, %s.", a.Cure, a.Why)
+		case a.Action == analysis.NoRecovery:
+			fmt.Fprintf(&b, "*No automatic recovery*: %s.", a.Reason)
+		case a.Reason != "":
+			fmt.Fprintf(&b, "*Recovery*: `%s`, %s.", a.Action, a.Reason)
 		default:
-			fmt.Fprintf(&b, "*Recovery*: `%s`.", a.Cure)
+			fmt.Fprintf(&b, "*Recovery*: `%s`.", a.Action)
 		}
 		if a.After > 0 {
-			fmt.Fprintf(&b, " It must have been so for %s.", a.After)
+			fmt.Fprintf(&b, " The condition must persist for %s.", a.After)
 		}
-		if a.Also != "" {
-			fmt.Fprintf(&b, " *Said besides*, if it is known: %s.", a.Also)
+		if a.Detail != "" {
+			fmt.Fprintf(&b, " *Also reported*, if known: %s.", a.Detail)
 		}
-		fmt.Fprintf(&b, " *Looks at*: %s.\n", strings.Join(a.Needs, ", "))
+		fmt.Fprintf(&b, " *Facts used*: %s.\n", strings.Join(a.Needs, ", "))
 	}
 	return b.String()
 }
@@ -69,6 +77,6 @@ func TestDocument(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != want {
-		t.Errorf("%s is not what the table says: go test ./internal/orch/analysis -rewrite", path)
+		t.Errorf("%s is out of date; run go test ./internal/orch/analysis -rewrite", path)
 	}
 }

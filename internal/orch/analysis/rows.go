@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// The codes of the table.
+// Finding codes.
 const (
 	NoPrimary               Code = "no_primary"
 	PrimaryUnregistered     Code = "primary_unregistered"
@@ -65,44 +65,40 @@ const (
 	HostPaused              Code = "host_paused"
 )
 
-// LowOnDisk says whether little of a disk is free: less than a tenth of it and than lowBytes, or less than a fiftieth.
-func LowOnDisk(free, total uint64) bool {
-	return free < total/50 || free < total/10 && free < lowBytes
+// LowOnDisk reports whether free space is below 2% of the disk, or below both 10% and lowDiskBytes.
+func LowOnDisk(async, total uint64) bool {
+	return async < total/50 || async < total/10 && async < lowDiskBytes
 }
 
-// lowBytes is what a busy server writes within some hours, in which a person can make room. A tenth of a big disk is more than that, and
-// a fiftieth of one that is bigger still is filled as fast as such disks are.
-const lowBytes = 10 << 30
+// lowDiskBytes is roughly what a busy server writes in a few hours, which gives the operator time to free space. On a large disk, a 10% threshold alone would warn too early. Very large disks tend to fill faster, so the 2% threshold applies to them.
+const lowDiskBytes = 10 << 30
 
-// ClockIsOff says whether a report that was taken by one clock and received by another shows that they are apart: it is at most two seconds
-// under way.
-func ClockIsOff(taken, received time.Time) bool { return received.Sub(taken).Abs() > 5*time.Second }
+// ClockSkewed reports whether the sender's and the receiver's timestamps of a status report indicate clock skew. It assumes that a report is in transit for at most two seconds.
+func ClockSkewed(taken, received time.Time) bool { return received.Sub(taken).Abs() > 5*time.Second }
 
 const (
-	// fullBytes is when a disk counts as full: a server needs some megabytes more for rolling back and for being made
-	// read-only, and MariaDB aborts without them.
-	fullBytes = 32 << 20
-	// roomyBytes is what a replica must have free to be better off than a primary whose disk is full.
-	roomyBytes = 8 * fullBytes
-	// stalled is how long a small flushed write must wait for the disk to count as gone: disks that are merely overloaded
-	// have been seen to take some seconds.
-	stalled = 15 * time.Second
-	// fullBlocked is the same for commits on a disk that is full, which is no mere overload.
-	fullBlocked = 3 * time.Second
-	// Flowing is how long a commit may be under way on a server that takes writes.
-	Flowing = 500 * time.Millisecond
-	// blockedCommit is how long the heartbeat's commit may wait before it is said.
-	blockedCommit = 10 * time.Second
-	// paused is how long a host may stand still unmentioned: a third of the lease.
-	paused = time.Second
-	// settle is how long what agents mend by themselves is left to them, settleLong the same for things that take them longer.
-	settle, settleLong = 3 * time.Second, 10 * time.Second
-	// agentRestart is how long a new agent may take before a primary without one is relieved.
-	agentRestart = 30 * time.Second
+	// fullDiskBytes is the free space below which a disk counts as full. A server needs a few megabytes to roll back and become read-only, and MariaDB aborts without them.
+	fullDiskBytes = 32 << 20
+	// minCandidateFreeBytes is the free space that a replica needs to replace a primary whose disk is full.
+	minCandidateFreeBytes = 8 * fullDiskBytes
+	// diskStallThreshold is how long a small synced write must block before the disk counts as stalled. Disks that were merely overloaded have been seen to take several seconds.
+	diskStallThreshold = 15 * time.Second
+	// fullDiskStallThreshold is the equivalent for commits on a full disk. It is shorter because overload is not the cause there.
+	fullDiskStallThreshold = 3 * time.Second
+	// MaxHealthyCommitTime is the longest that a commit may be in progress on a server that counts as accepting writes.
+	MaxHealthyCommitTime = 500 * time.Millisecond
+	// blockedCommitThreshold is how long the heartbeat commit may block before it is reported.
+	blockedCommitThreshold = 10 * time.Second
+	// hostPauseThreshold is the longest host pause that is not reported. It is a third of the lease duration.
+	hostPauseThreshold = time.Second
+	// gracePeriod is how long agents get to repair a problem themselves. longGracePeriod applies to slower repairs.
+	gracePeriod, longGracePeriod = 3 * time.Second, 10 * time.Second
+	// agentRestartTimeout is how long a primary may run without an agent before it is replaced.
+	agentRestartTimeout = 30 * time.Second
 )
 
-// repairs are the rows that are not looked after while the primary is lost: a new one changes them all.
-func repairs() []Code {
+// deferredByFailover returns the findings that are not repaired while the primary is down, because a failover changes all of them.
+func deferredByFailover() []Code {
 	return []Code{
 		PrimaryDiskFull, PrimaryCutFromTopology, PrimaryAcksLost, PrimaryReadOnly, PrimaryHasSource, PrimarySemiSyncOff, PrimarySemiSyncOn,
 		ErrantTransactions, ReplicaNeedsCopy, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped, ReplicaFailingForNow,
@@ -110,327 +106,330 @@ func repairs() []Code {
 	}
 }
 
-// table is all that can be found, what comes first first. It is never changed.
-var table = slices.Concat(
-	lostPrimary(), silentPrimary(), rivals(), hinderedPrimary(), wrongPrimary(), histories(), replication(), servers(), everybody(), versions(), times())
+// rules lists all rules, highest priority first. It is never modified.
+var rules = slices.Concat(
+	failedPrimaryRules(), unresponsivePrimaryRules(), splitBrainRules(), degradedPrimaryRules(), misconfiguredPrimaryRules(), gtidRules(), replicationRules(), replicaServerRules(), agentAndDiskRules(), versionRules(), timingRules())
 
-// lostPrimary are the rows about a primary that is not there, is dead, or cannot be reached by those who need it.
-func lostPrimary() []row {
-	return []row{
+// failedPrimaryRules returns the rules for a primary that is missing, dead or unreachable from its replicas.
+func failedPrimaryRules() []rule {
+	return []rule{
 		{
-			code: NoPrimary, says: "the shard has had no primary yet",
-			when: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.reigning().Not() },
-			none: "who comes first is a person's choice: pelorus shard init",
+			code: NoPrimary, description: "the shard has never had a primary",
+			when:   func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.hasPrimary().Not() },
+			advice: "the operator must choose the first primary with \"pelorus shard init\"",
 		},
 		{
-			code: PrimaryUnregistered, says: "the record names a primary that is not registered in the shard",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), fact.Holds(see(s, shard, "tablets", s.w.Listed)), fact.Is(s.w.Primary, func(alias string) bool { return s.w.Tablet(alias) == nil }))
+			code: PrimaryUnregistered, description: "the primary in the shard record is not registered as a tablet of the shard",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)), fact.Is(s.snapshot.Primary, func(alias string) bool { return s.snapshot.Tablet(alias) == nil }))
 			},
-			none: "somebody removed its record: start its agent again, or replace it: pelorus reparent emergency",
+			advice: "the primary's tablet record was removed; restart its agent, or replace it with \"pelorus reparent emergency\"",
 		},
 		{
-			code: RecordOutdated, scope: OfTablet, says: "it knows a newer term than the shard's record, which comes from an old backup of the topology, or the tablet from another shard",
-			when: func(s *scene, t *evidence.Tablet) fact.Truth {
-				// One that has just heard of the next reign names another primary.
-				same := fact.Equal(see(s, t.Alias, "primary_alias", t.Status.PrimaryAlias), see(s, shard, "primary", s.w.Primary))
-				return fact.And(s.reigning(), same, notNewer(s, t).Not())
+			code: RecordOutdated, scope: TabletScope, description: "the tablet has a newer term than the shard record; either the topology was restored from an old backup or the tablet belongs to another shard",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				// An agent that has merely learned of the next term before this node reports a different primary.
+				same := fact.Equal(use(s, t.Alias, "primary_alias", t.Status.PrimaryAlias), use(s, shard, "primary", s.snapshot.Primary))
+				return fact.And(s.hasPrimary(), same, termNotNewer(s, t).Not())
 			},
-			cure: RestoreRecord, after: settle,
-			given: (*scene).lastReign, givenSays: "it remembers who reigns in that term, who is registered, and all others answer and remember the same",
+			action: RestoreRecord, after: gracePeriod,
+			precondition: (*analyzer).knowsLatestTerm, preconditionText: "the tablet has stored the primary of that term, that primary is registered, and all other tablets report the same term and primary",
 		},
 		{
-			code: PrimaryServerDead, says: "the primary's server is dead, its agent says so",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth { return fact.And(s.reigning(), s.serverDown(p)) },
-			cure: EmergencyReparent, blocks: repairs(),
-			given:     func(s *scene, p *evidence.Tablet) fact.Truth { return fact.And(notOlder(s, p), s.some(s.lost)) },
-			givenSays: "its agent has heard of this reign, and a replica has lost it too",
-			// Servers abort when they can't write: who looks for the cause should hear of it.
-			also: (*scene).diskGone, alsoSays: diskSays,
-		},
-		{
-			code: PrimaryProcessesDead, says: "the primary's server and agent are dead, its host lives",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.agent(p, evidence.Refused), fact.Or(s.serverSeen(p, evidence.Refused), s.some(s.refused)))
+			code: PrimaryServerDead, description: "the primary's agent reports that its server is down",
+			when:   func(s *analyzer, p *evidence.Tablet) fact.Truth { return fact.And(s.hasPrimary(), s.serverDown(p)) },
+			action: EmergencyReparent, blocks: deferredByFailover(),
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(termNotOlder(s, p), s.some(s.lostSource))
 			},
-			cure: EmergencyReparent, blocks: repairs(),
-			given: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.mostAckers(s.lost) }, givenSays: "most replicas that acknowledge have lost it too",
+			preconditionText: "the primary's agent has seen the current term and at least one replica has lost its connection to the primary",
+			// A server aborts when it cannot write, so report a failed disk as the likely cause.
+			detail: (*analyzer).diskUnwritable, detailText: diskUnwritableText,
 		},
 		{
-			code: PrimaryHostDead, says: "nothing is heard of the primary, by this node or by most replicas",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth { return fact.And(s.gone(p), s.most(s.lost)) },
-			cure: EmergencyReparent, blocks: repairs(),
-			given: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.leaseIsPrimarys().Not() }, givenSays: "its lease has ended",
+			code: PrimaryProcessesDead, description: "the primary's server and agent are down, but its host is up",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.agent(p, evidence.Refused), fact.Or(s.serverSeen(p, evidence.Refused), s.some(s.refused)))
+			},
+			action: EmergencyReparent, blocks: deferredByFailover(),
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.majorityOfAckers(s.lostSource) }, preconditionText: "a majority of the semi-sync replicas have also lost their connection to the primary",
 		},
 		{
-			code: PrimaryIsolated, says: "the primary holds its lease, and neither this node nor any replica can reach it: it can commit nothing",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.gone(p), s.every(s.lost), s.leaseIsPrimarys())
+			code: PrimaryHostDead, description: "the primary is unreachable from this control node and from a majority of the replicas",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.unreachable(p), s.majority(s.lostSource))
 			},
-			cure: EmergencyReparent, blocks: repairs(), after: settleLong,
-			given: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.semiSync() }, givenSays: "its commits need acknowledgements",
+			action: EmergencyReparent, blocks: deferredByFailover(),
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.primaryHoldsLease().Not() }, preconditionText: "the primary's lease has expired",
 		},
 		{
-			// Agents turn to no source that they cannot ask for its history, so no receiver ever misses this one.
-			code: PrimaryLostEarly, says: "the primary was lost before any replica that acknowledges had turned to it, and none of them reaches it",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), fact.Or(s.serverDown(p), s.gone(p)), s.everyAcker(s.stranded))
+			code: PrimaryIsolated, description: "the primary holds its lease but cannot commit, because it is unreachable from this control node and from all replicas",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.unreachable(p), s.every(s.lostSource), s.primaryHoldsLease())
 			},
-			cure: EmergencyReparent, after: settle,
-			given: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.semiSync(), fact.Or(fact.And(s.serverDown(p), notOlder(s, p)), s.leaseIsPrimarys().Not()))
+			action: EmergencyReparent, blocks: deferredByFailover(), after: longGracePeriod,
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.semiSync() }, preconditionText: "commits require a semi-sync ACK",
+		},
+		{
+			// An agent does not switch to a source whose GTID history it cannot query. No receiver therefore ever reports a lost connection to this primary.
+			code: PrimaryLostEarly, description: "the new primary failed before any semi-sync replica was pointed at it, and none of them can reach it",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), fact.Or(s.serverDown(p), s.unreachable(p)), s.everyAcker(s.stuckInPreviousTerm))
 			},
-			givenSays: "its commits need acknowledgements, and its agent says that its server is down, or its lease has ended",
+			action: EmergencyReparent, after: gracePeriod,
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.semiSync(), fact.Or(fact.And(s.serverDown(p), termNotOlder(s, p)), s.primaryHoldsLease().Not()))
+			},
+			preconditionText: "commits require a semi-sync ACK, and either the primary's agent reports that its server is down or the lease has expired",
 		},
 	}
 }
 
-// silentPrimary are the rows about a primary that does not answer this node, or answers no commit, and is there.
-func silentPrimary() []row {
-	return []row{
+// unresponsivePrimaryRules returns the rules for a primary that is running but does not respond to this node or does not complete commits.
+func unresponsivePrimaryRules() []rule {
+	return []rule{
 		{
-			code: PrimaryDiskStalled, says: "the primary's disk takes no writes: the server's commits do not come back, nor do the agent's writes, or it is full",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
+			code: PrimaryDiskStalled, description: "the primary's disk is stalled: commits are blocked, and either the agent's test writes are blocked too or the disk is full",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				sv := p.Status.Server
-				commit := see(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor)
+				commit := use(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor)
 				return fact.Or(
-					fact.And(fact.Above(see(s, p.Alias, "server.disk_blocked_for", sv.DiskBlockedFor), stalled), fact.Above(commit, stalled)),
-					fact.And(s.reigning(), s.full(p), fact.Above(commit, fullBlocked)))
+					fact.And(fact.Above(use(s, p.Alias, "server.disk_blocked_for", sv.DiskBlockedFor), diskStallThreshold), fact.Above(commit, diskStallThreshold)),
+					fact.And(s.hasPrimary(), s.diskFull(p), fact.Above(commit, fullDiskStallThreshold)))
 			},
-			cure:  EmergencyReparent,
-			given: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.some(s.roomy) }, givenSays: "a replica has a disk that works",
+			action:       EmergencyReparent,
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.some(s.hasHealthyDisk) }, preconditionText: "at least one replica has a healthy disk",
 		},
 		{
-			code: PrimaryUnreachable, says: "this node cannot reach the primary, and replicas get its transactions, or others hear its agent",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.gone(p), fact.Or(s.some(s.sees), s.agentSeen(p, evidence.Answers)))
+			code: PrimaryUnreachable, description: "this control node cannot reach the primary, but replicas still receive its transactions or other observers can reach its agent",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.unreachable(p), fact.Or(s.some(s.connected), s.agentSeen(p, evidence.Reachable)))
 			},
-			none: "the primary is well for those who need it: look at this node's network",
+			advice: "the primary is reachable from other hosts; check the network of this control node",
 		},
 		{
-			code: PrimaryUnresponsive, says: "the primary's server runs and does not answer in time",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
+			code: PrimaryUnresponsive, description: "the primary's server is running but does not respond in time",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				sv := p.Status.Server
-				return fact.And(s.responding(p).Not(), fact.Holds(see(s, p.Alias, "server.running", sv.Running)), fact.Holds(see(s, p.Alias, "server.starting", sv.Starting)).Not())
+				return fact.And(s.responding(p).Not(), fact.Holds(use(s, p.Alias, "server.running", sv.Running)), fact.Holds(use(s, p.Alias, "server.starting", sv.Starting)).Not())
 			},
-			none: "an overloaded server is not dead, and another one would have the same load: see what it is doing",
+			advice: "the server may be overloaded, and a failover would only move the load to another server; check its workload",
 		},
 	}
 }
 
-// rivals are the rows about servers that take writes and are not the primary.
-func rivals() []row {
-	return []row{
+// splitBrainRules returns the rules for servers that accept writes although they are not the primary.
+func splitBrainRules() []rule {
+	return []rule{
 		{
-			code: StalePrimary, scope: OfTablet, says: "its agent takes it for the primary, and the record names another",
-			when: func(s *scene, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.isPrimary(t).Not(), s.believesPrimary(t), notNewer(s, t))
+			code: StalePrimary, scope: TabletScope, description: "the tablet's agent acts as primary, but the shard record names a different tablet",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), s.believesPrimary(t), termNotNewer(s, t))
 			},
-			cure: FenceTablet, after: time.Second,
+			action: FenceTablet, after: time.Second,
 		},
 		{
-			code: TwoPrimaries, says: "two servers take writes as primaries",
-			when: func(s *scene, _ *evidence.Tablet) fact.Truth {
-				var open []fact.Truth
-				for _, t := range s.w.Tablets {
-					open = append(open, fact.And(s.believesPrimary(t), s.responding(t), s.readOnly(t).Not()))
+			code: TwoPrimaries, description: "two servers accept writes as primary",
+			when: func(s *analyzer, _ *evidence.Tablet) fact.Truth {
+				var writable []fact.Truth
+				for _, t := range s.snapshot.Tablets {
+					writable = append(writable, fact.And(s.believesPrimary(t), s.responding(t), s.readOnly(t).Not()))
 				}
-				return fact.And(fact.Holds(see(s, shard, "tablets", s.w.Listed)), fact.AtLeast(2, open...))
+				return fact.And(fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)), fact.AtLeast(2, writable...))
 			},
-			none: "the one that the record does not name is fenced as stale_primary or replica_writable",
+			advice: "the recovery for stale_primary or replica_writable fences the server that the shard record does not name",
 		},
 		{
-			code: ReplicaWritable, scope: OfTablet, says: "it is not the primary and takes writes",
-			when: func(s *scene, t *evidence.Tablet) fact.Truth {
-				restored := s.typeIn(t, topov1.TabletType_TABLET_TYPE_RESTORE) // who restores it needs it open
-				return fact.And(s.reigning(), s.isPrimary(t).Not(), restored.Not(), s.responding(t), s.readOnly(t).Not(), notNewer(s, t))
+			code: ReplicaWritable, scope: TabletScope, description: "the tablet is writable but is not the primary",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				restored := s.typeIn(t, topov1.TabletType_TABLET_TYPE_RESTORE) // a restore needs write access
+				return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), restored.Not(), s.responding(t), s.readOnly(t).Not(), termNotNewer(s, t))
 			},
-			cure: FenceTablet, after: time.Second,
-			// One that was adopted a moment ago has its owner's clients: its agent says why it does not follow.
-			given: func(s *scene, t *evidence.Tablet) fact.Truth {
-				return fact.Above(see(s, t.Alias, "reign_term", t.Status.ReignTerm), 0)
+			action: FenceTablet, after: time.Second,
+			// A newly adopted server may still serve its previous clients, so it is not fenced. Its agent reports why it does not replicate.
+			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.Above(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), 0)
 			},
-			givenSays: "it has been in a reign of this shard",
-		},
-	}
-}
-
-// hinderedPrimary are the rows about a primary that lives and cannot do its work.
-func hinderedPrimary() []row {
-	return []row{
-		{
-			code: PrimaryDiskFull, says: "the primary's disk is full or takes no writes",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.diskGone(p))
-			},
-			cure: PlannedReparent, after: time.Second,
-			// What is in the log and cannot be committed is never sent: a hand-over would wait for it until its time is over. Nor can an agent
-			// without any room write down that it has demoted its server.
-			given: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.some(s.roomy), fact.Above(see(s, p.Alias, "server.disk_free_bytes", p.Status.Server.DiskFreeBytes), 0),
-					fact.Above(see(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor), Flowing).Not())
-			},
-			givenSays: "a replica has room on its disk, the primary has some left, and its commits come back",
-		},
-		{
-			code: PrimaryCutFromTopology, says: "the primary's agent cannot reach the topology, has lost its lease and has fenced its server",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.agent(p, evidence.Answers), s.fenced(p), s.leaseIsPrimarys().Not(),
-					fact.Holds(see(s, p.Alias, "lease.topology_reachable", p.Status.Lease.TopologyReachable)).Not())
-			},
-			cure: PlannedReparent, after: settle,
-		},
-		{
-			code: PrimaryAgentDead, says: "the primary's agent is gone and its server lives",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.agent(p, evidence.Refused, evidence.Silent), fact.Or(s.serverSeen(p, evidence.Answers), s.most(s.sees)))
-			},
-			// Its server is closed from outside, which a planned change of primary cannot do.
-			cure: EmergencyReparent, after: agentRestart,
-			given: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.leaseIsPrimarys().Not(), s.agentSeen(p, evidence.Answers).Not(), s.some(s.heir))
-			}, givenSays: "its lease has ended, nobody else hears its agent, and a replica follows it that may reign",
-		},
-		{
-			code: PrimarySemiSyncStarved, says: "commits on the primary wait for an acknowledgement and nobody is connected to give one",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(fact.Above(see(s, p.Alias, "server.stuck_commits", p.Status.Server.StuckCommits), 0), s.fedWithAcks(p).Not())
-			},
-			none: "its replicas are mended, each under its own name; another server would have no more of them",
-		},
-		{
-			code: PrimaryAcksLost, says: "commits on the primary wait for acknowledgements that were lost on their way, and that MariaDB's replicas do not give again",
-			when: (*scene).acksLost,
-			// Closing the server cuts off the clients of these commits and lets them go; the next primary gets them all.
-			cure: PlannedReparent, after: settle,
-		},
-		{
-			code: PrimaryCannotCommit, says: "the primary answers and its commits do not come back, though replicas could acknowledge them",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.responding(p), s.fedWithAcks(p),
-					fact.Above(see(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor), blockedCommit))
-			},
-			none: "a lock of a backup or of a person looks the same: see SHOW PROCESSLIST",
+			preconditionText: "the server has taken part in a primary term of this shard",
 		},
 	}
 }
 
-// wrongPrimary are the rows about a primary that is not set up as it should be, and about types.
-func wrongPrimary() []row {
-	agrees := func(s *scene, p *evidence.Tablet) fact.Truth { return s.agrees(p) }
-	const agreesSays = "its agent takes it for the primary of the shard's term"
-	return []row{
+// degradedPrimaryRules returns the rules for a primary that is running but cannot serve properly.
+func degradedPrimaryRules() []rule {
+	return []rule{
 		{
-			code: PrimaryReadOnly, says: "the primary is read-only, and its agent did not fence it",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.responding(p), s.readOnly(p), s.fenced(p).Not())
+			code: PrimaryDiskFull, description: "the primary's disk is full or read-only",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.diskUnwritable(p))
 			},
-			cure: OpenPrimary, after: settle,
-			given: agrees, givenSays: agreesSays,
+			action: PlannedReparent, after: time.Second,
+			// A transaction that is in the binlog but cannot commit is never sent to replicas, so a planned reparent would time out waiting for it. The agent also needs some free space to persist the demotion.
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.some(s.hasHealthyDisk), fact.Above(use(s, p.Alias, "server.disk_free_bytes", p.Status.Server.DiskFreeBytes), 0),
+					fact.Above(use(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor), MaxHealthyCommitTime).Not())
+			},
+			preconditionText: "a replica has enough free disk space, the primary has some space left, and the primary's commits still complete",
 		},
 		{
-			code: PrimaryFenced, says: "the primary is fenced by its agent",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.responding(p), s.fenced(p))
+			code: PrimaryCutFromTopology, description: "the primary's agent cannot reach the topology, has lost its lease and has fenced its server",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.agent(p, evidence.Reachable), s.fenced(p), s.primaryHoldsLease().Not(),
+					fact.Holds(use(s, p.Alias, "lease.topology_reachable", p.Status.Lease.TopologyReachable)).Not())
 			},
-			none: "its agent says why in fence_reason, and opens it when the reason is gone",
+			action: PlannedReparent, after: gracePeriod,
 		},
 		{
-			code: PrimaryIncomplete, says: "the primary stays closed: it was restarted before it had applied all that it had received, and lacks the rest",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				owed := see(s, p.Alias, "replication.owed", p.Status.Replication.Owed)
-				return fact.And(s.reigning(), s.responding(p), s.fenced(p), fact.Is(owed, func(position string) bool { return position != "" }))
+			code: PrimaryAgentDead, description: "the primary's agent is down, but its server is running",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.agent(p, evidence.Refused, evidence.Silent), fact.Or(s.serverSeen(p, evidence.Reachable), s.majority(s.connected)))
 			},
-			cure: EmergencyReparent, after: settleLong,
-			given: func(s *scene, _ *evidence.Tablet) fact.Truth { return s.semiSync() }, givenSays: "commits need acknowledgements, so that another has the rest",
+			// The server must be fenced remotely, which a planned reparent cannot do.
+			action: EmergencyReparent, after: agentRestartTimeout,
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.primaryHoldsLease().Not(), s.agentSeen(p, evidence.Reachable).Not(), s.some(s.promotable))
+			}, preconditionText: "the primary's lease has expired, no observer can reach its agent, and a promotable replica is connected to it",
 		},
 		{
-			code: PrimaryHasSource, says: "the primary is set up to replicate from somebody",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.responding(p), s.configured(p))
+			code: PrimarySemiSyncStarved, description: "commits on the primary are waiting for a semi-sync ACK, but no semi-sync replica is connected",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(fact.Above(use(s, p.Alias, "server.stuck_commits", p.Status.Server.StuckCommits), 0), s.hasEnoughAckers(p).Not())
 			},
-			cure: DetachPrimary, after: settle,
-			given: func(s *scene, p *evidence.Tablet) fact.Truth { return fact.And(s.agrees(p), s.good()) }, givenSays: "it reigns in the shard's term",
+			advice: "each replica is repaired under its own finding; a new primary would not have more semi-sync replicas",
 		},
 		{
-			code: PrimarySemiSyncOff, says: "commits on the primary do not wait for an acknowledgement as the policy wants, or not long enough",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), s.semiSync(), s.responding(p), s.lossless(p).Not())
-			},
-			cure: SetSemiSync, after: settle,
-			given: agrees, givenSays: agreesSays,
+			code: PrimaryAcksLost, description: "commits on the primary are waiting for semi-sync ACKs that were lost in transit, which MariaDB replicas do not resend",
+			when: (*analyzer).acksLost,
+			// Fencing the server disconnects the waiting clients and unblocks their commits. The new primary receives all of these transactions.
+			action: PlannedReparent, after: gracePeriod,
 		},
 		{
-			code: PrimarySemiSyncOn, says: "commits on the primary wait for acknowledgements that the policy does not ask for",
-			when: func(s *scene, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), fact.EqualTo(see(s, shard, "durability", s.w.Policy), topov1.Durability_DURABILITY_NONE),
-					fact.Holds(see(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))
+			code: PrimaryCannotCommit, description: "the primary responds but its commits are blocked, although replicas are available to acknowledge them",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.responding(p), s.hasEnoughAckers(p),
+					fact.Above(use(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor), blockedCommitThreshold))
 			},
-			cure: SetSemiSync, after: settle,
-			given: agrees, givenSays: agreesSays,
+			advice: "a lock held by a backup or an operator has the same symptoms; check SHOW PROCESSLIST",
+		},
+	}
+}
+
+// misconfiguredPrimaryRules returns the rules for incorrect settings on the primary and for mismatched tablet types.
+func misconfiguredPrimaryRules() []rule {
+	agrees := func(s *analyzer, p *evidence.Tablet) fact.Truth { return s.agentIsCurrentPrimary(p) }
+	const agreesText = "the primary's agent acts as primary in the shard's current term"
+	return []rule{
+		{
+			code: PrimaryReadOnly, description: "the primary is read-only although its agent has not fenced it",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.responding(p), s.readOnly(p), s.fenced(p).Not())
+			},
+			action: OpenPrimary, after: gracePeriod,
+			precondition: agrees, preconditionText: agreesText,
 		},
 		{
-			code: TypeMismatch, scope: OfTablet, says: "its type in the topology and the one that its agent believes differ",
-			when: func(s *scene, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.reigning(), fact.Equal(see(s, t.Alias, "type", t.Type), see(s, t.Alias, "own_type", t.Status.OwnType)).Not())
+			code: PrimaryFenced, description: "the primary is fenced by its agent",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.responding(p), s.fenced(p))
 			},
-			cure: SetType, after: settle,
-			given: func(s *scene, t *evidence.Tablet) fact.Truth {
+			advice: "the agent reports the cause in fence_reason and lifts the fence when the cause is resolved",
+		},
+		{
+			code: PrimaryIncomplete, description: "the primary remains fenced because a restart lost relay log transactions that it had received but not applied",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				required := use(s, p.Alias, "replication.owed", p.Status.Replication.RequiredPosition)
+				return fact.And(s.hasPrimary(), s.responding(p), s.fenced(p), fact.Is(required, func(position string) bool { return position != "" }))
+			},
+			action: EmergencyReparent, after: longGracePeriod,
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.semiSync() }, preconditionText: "commits require a semi-sync ACK, which ensures that another tablet has the missing transactions",
+		},
+		{
+			code: PrimaryHasSource, description: "the primary has a replication source configured",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.responding(p), s.configured(p))
+			},
+			action: DetachPrimary, after: gracePeriod,
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.agentIsCurrentPrimary(p), s.primaryReady())
+			}, preconditionText: "the primary has started the shard's current term",
+		},
+		{
+			code: PrimarySemiSyncOff, description: "semi-sync on the primary is disabled or weaker than the durability policy requires",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), s.semiSync(), s.responding(p), s.lossless(p).Not())
+			},
+			action: SetSemiSync, after: gracePeriod,
+			precondition: agrees, preconditionText: agreesText,
+		},
+		{
+			code: PrimarySemiSyncOn, description: "semi-sync is enabled on the primary although the durability policy does not require it",
+			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), fact.EqualTo(use(s, shard, "durability", s.snapshot.Policy), topov1.Durability_DURABILITY_NONE),
+					fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))
+			},
+			action: SetSemiSync, after: gracePeriod,
+			precondition: agrees, preconditionText: agreesText,
+		},
+		{
+			code: TypeMismatch, scope: TabletScope, description: "the tablet type in the topology differs from the type that the agent reports",
+			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
+				return fact.And(s.hasPrimary(), fact.Equal(use(s, t.Alias, "type", t.Type), use(s, t.Alias, "own_type", t.Status.OwnType)).Not())
+			},
+			action: SetType, after: gracePeriod,
+			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				p, believes := s.isPrimary(t), s.believesPrimary(t)
 				recorded := s.typeIn(t, topov1.TabletType_TABLET_TYPE_PRIMARY)
 				agreed := fact.Or(fact.And(p, believes), fact.And(p.Not(), believes.Not()))
 				concerned := fact.Or(fact.And(p, recorded.Not()), fact.And(p.Not(), recorded))
 				return fact.And(agreed, concerned, fact.Equal(s.agentTerm(t), s.term()))
 			},
-			givenSays: "the agent is right by the shard's record, in the shard's term, and the topology is not",
+			preconditionText: "the agent is in the shard's current term and agrees with the shard record, while the tablet record does not",
 		},
 	}
 }
 
-// notNewer says that an agent knows of no term beyond the record's: else it is the record that is old.
-func notNewer(s *scene, t *evidence.Tablet) fact.Truth {
+// termNotNewer reports whether the agent's term is at most the shard record's. Otherwise the record is outdated.
+func termNotNewer(s *analyzer, t *evidence.Tablet) fact.Truth {
 	return fact.Or(fact.Less(s.agentTerm(t), s.term()), fact.Equal(s.agentTerm(t), s.term()))
 }
 
-// notOlder says that an agent has heard of the record's term: what it reported before may be of a time when its server was not up yet,
-// and replicas that have just been pointed at a new primary are connecting, as those are that have lost it.
-func notOlder(s *scene, t *evidence.Tablet) fact.Truth {
+// termNotOlder reports whether the agent has seen the shard record's term. An earlier status may predate the start of its server. Replicas cannot disprove such a status: one that was just pointed at a new primary is Connecting, like one that lost its connection.
+func termNotOlder(s *analyzer, t *evidence.Tablet) fact.Truth {
 	return fact.Less(s.agentTerm(t), s.term()).Not()
 }
 
-// gone says whether this node hears neither agent nor server of the primary.
-func (s *scene) gone(p *evidence.Tablet) fact.Truth {
-	return fact.And(s.reigning(), s.agent(p, evidence.Refused, evidence.Silent), s.server(p, evidence.Refused, evidence.Silent))
+// unreachable reports whether this node can reach neither the agent nor the server of the primary.
+func (s *analyzer) unreachable(p *evidence.Tablet) fact.Truth {
+	return fact.And(s.hasPrimary(), s.agent(p, evidence.Refused, evidence.Silent), s.server(p, evidence.Refused, evidence.Silent))
 }
 
-// fedWithAcks says whether commits do not wait, or enough replicas are connected that acknowledge.
-func (s *scene) fedWithAcks(p *evidence.Tablet) fact.Truth {
+// hasEnoughAckers reports whether semi-sync is disabled or enough semi-sync replicas are connected.
+func (s *analyzer) hasEnoughAckers(p *evidence.Tablet) fact.Truth {
 	ss := p.Status.SemiSync
-	free := fact.Holds(see(s, p.Alias, "semi_sync.source_enabled", ss.SourceEnabled)).Not()
-	counted := fact.Is(see(s, p.Alias, "semi_sync.clients", ss.Clients), func(n uint32) bool { return n >= durability.Acks })
-	// A server goes on counting replicas whose network has fallen silent, for as long as its kernel tries to reach them.
-	return fact.Or(free, fact.And(counted, s.everyAcker(s.lost).Not()))
+	async := fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", ss.SourceEnabled)).Not()
+	counted := fact.Is(use(s, p.Alias, "semi_sync.clients", ss.Clients), func(n uint32) bool { return n >= durability.Acks })
+	// The server still counts partitioned replicas as clients until its kernel stops retransmitting to them.
+	return fact.Or(async, fact.And(counted, s.everyAcker(s.lostSource).Not()))
 }
 
-// acksLost says whether a primary of MariaDB waits for an acknowledgement though a replica that acknowledges is connected and has its whole log. A replica
-// that connects anew acknowledges only what comes next, and nothing comes while two groups of commits wait.
-func (s *scene) acksLost(p *evidence.Tablet) fact.Truth {
+// acksLost reports whether a MariaDB primary is waiting for an ACK although a connected semi-sync replica has received its entire binlog. A replica that reconnects acknowledges only new events, and the primary sends none while two commit groups are waiting.
+func (s *analyzer) acksLost(p *evidence.Tablet) fact.Truth {
 	sv := p.Status.Server
 	hasAll := func(t *evidence.Tablet) fact.Truth {
-		return fact.And(s.heir(t), fact.Holds(see(s, t.Alias, "semi_sync.replica_active", t.Status.SemiSync.ReplicaActive)),
-			fact.Equal(see(s, t.Alias, "replication.received", t.Status.Replication.Received), see(s, p.Alias, "server.binlog_pos", sv.BinlogPos)))
+		return fact.And(s.promotable(t), fact.Holds(use(s, t.Alias, "semi_sync.replica_active", t.Status.SemiSync.ReplicaActive)),
+			fact.Equal(use(s, t.Alias, "replication.received", t.Status.Replication.Received), use(s, p.Alias, "server.binlog_pos", sv.BinlogPos)))
 	}
-	return fact.And(s.reigning(), fact.EqualTo(see(s, p.Alias, "server.flavor", sv.Flavor), "mariadb"),
-		fact.Holds(see(s, p.Alias, "semi_sync.awaited", p.Status.SemiSync.Awaited)),
-		fact.Above(see(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor), blockedCommit), s.some(hasAll))
+	return fact.And(s.hasPrimary(), fact.EqualTo(use(s, p.Alias, "server.flavor", sv.Flavor), "mariadb"),
+		fact.Holds(use(s, p.Alias, "semi_sync.awaited", p.Status.SemiSync.Awaited)),
+		fact.Above(use(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor), blockedCommitThreshold), s.some(hasAll))
 }
 
-// lossless says whether a primary answers no commit before a replica has it.
-func (s *scene) lossless(p *evidence.Tablet) fact.Truth {
+// lossless reports whether the primary is configured never to complete a commit before a replica has received it.
+func (s *analyzer) lossless(p *evidence.Tablet) fact.Truth {
 	ss := p.Status.SemiSync
 	return fact.And(
-		fact.Holds(see(s, p.Alias, "semi_sync.source_enabled", ss.SourceEnabled)),
-		fact.EqualTo(see(s, p.Alias, "semi_sync.wait_point", ss.WaitPoint), "AFTER_SYNC"),
-		fact.Is(see(s, p.Alias, "semi_sync.timeout_ms", ss.TimeoutMS), func(ms uint64) bool { return ms >= flavor.MinAckTimeoutMS }),
-		fact.Holds(see(s, p.Alias, "semi_sync.wait_no_replica", ss.WaitNoReplica)))
+		fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", ss.SourceEnabled)),
+		fact.EqualTo(use(s, p.Alias, "semi_sync.wait_point", ss.WaitPoint), "AFTER_SYNC"),
+		fact.Is(use(s, p.Alias, "semi_sync.timeout_ms", ss.TimeoutMS), func(ms uint64) bool { return ms >= flavor.MinAckTimeoutMS }),
+		fact.Holds(use(s, p.Alias, "semi_sync.wait_no_replica", ss.WaitNoReplica)))
 }

@@ -1,9 +1,6 @@
-// Package decision is the deciding core of a control node for one shard: from what it remembers, what is known now and
-// the time it makes what it remembers next and what is to be done. The loop that runs it and the simulator drive the same code.
+// Package decision is the orchestrator's state machine for one shard. Step takes the previous state, the current evidence and the time, and returns the next state and the actions to perform. The orchestrator and the simulator run the same code.
 //
-// It is pure: it asks nobody and performs nothing, and all that it remembers may be lost at any time. A node that starts in
-// the middle of a failure listens for a moment and then decides as one would that has been there all along; what
-// must survive (what was tried, what people forbid) comes to it from the topology.
+// The package is pure, and its state may be lost at any time. A control node that starts during a failure collects status for a short warm-up period. It then decides like a node that was running all along. Durable state, such as the recovery history and operator policy, comes from the topology.
 package decision
 
 import (
@@ -18,206 +15,193 @@ import (
 )
 
 const (
-	// Calm and Alert are how often to step when nothing new comes in: while nothing is wrong, and while something is.
-	Calm, Alert = 500 * time.Millisecond, 100 * time.Millisecond
-	// maxGap is how far apart two steps may be before the node counts as having stood still itself: what it has heard last
-	// may then be old, whatever it says.
+	// IdleInterval and AlertInterval are the times between steps when no new input arrives, for a healthy and an unhealthy shard respectively.
+	IdleInterval, AlertInterval = 500 * time.Millisecond, 100 * time.Millisecond
+	// maxGap is the longest time between two steps before the node assumes that it was paused. After a pause, its latest reports may be stale regardless of their timestamps.
 	maxGap = 2 * time.Second
-	// listen is how long a node that has just started, or stood still, listens before it does anything: agents repeat
-	// themselves each 500 ms, so that everything is heard that was not heard before.
-	listen = evidence.Quiet
-	// begins is how long a recovery may take to appear in the ledger, once it was written down, before it counts as not begun.
-	begins = 5 * time.Second
-	// Again is how long after a recovery could not be begun, as when a hook refuses it, it is tried again, and againEmergency the same for those that
-	// cannot wait. Meanwhile what comes after it has its turn.
-	Again, againEmergency = 30 * time.Second, 5 * time.Second
-	// vetoLasts is how long the refusal of a hook counts for other nodes than the one that it was told: that is written down again each 5
-	// minutes while it lasts.
-	vetoLasts = 6 * time.Minute
-	// probePrimary and probeOthers are how often servers are tried over SQL whose agents do not say that they are well.
-	probePrimary, probeOthers = 100 * time.Millisecond, 2 * time.Second
-	// askEvery is how often agents are asked what their servers see of a primary that is dead by others' word: servers notice within
-	// 100 ms, and agents report each 500 ms. Whoever has seen nothing after askTime has another trouble, and reports that by itself.
-	askEvery, askTime = 50 * time.Millisecond, 3 * time.Second
+	// warmupPeriod is how long a node waits after startup or a pause before it acts. Agents report every 500 ms, so this is enough for a fresh report from each.
+	warmupPeriod = evidence.AgentSilenceTimeout
+	// startTimeout is how long a submitted recovery may take to appear in the history before it counts as not started.
+	startTimeout = 5 * time.Second
+	// RetryDelay is the delay before retrying a recovery that could not start, for example because a hook vetoed it. emergencyRetryDelay applies to emergency reparents. Lower-priority recoveries may run in the meantime.
+	RetryDelay, emergencyRetryDelay = 30 * time.Second, 5 * time.Second
+	// vetoTTL is how long other nodes honor a hook's veto. The node that runs the hook records the veto again every 5 minutes while it lasts.
+	vetoTTL = 6 * time.Minute
+	// primaryProbeInterval and replicaProbeInterval are the times between SQL probes of servers that their agents do not report as healthy.
+	primaryProbeInterval, replicaProbeInterval = 100 * time.Millisecond, 2 * time.Second
+	// pollInterval is how often replica agents are polled to confirm a reported primary failure. Replicas notice the failure within 100 ms, but agents report only every 500 ms. Polling stops after pollWindow: a replica that has noticed nothing by then has a different problem, which its regular reports show.
+	pollInterval, pollWindow = 50 * time.Millisecond, 3 * time.Second
 )
 
-// State is what the core remembers of a shard. The zero value is a node that has just started. A State is not changed by Step.
+// State is the in-memory decision state for a shard. The zero value is the state of a node that has just started. Step does not modify its State argument.
 type State struct {
-	// last is when the last step was; resumed since when the node listens without a gap.
+	// last is the time of the last step. resumed is when the node started or last resumed from a pause.
 	last, resumed time.Time
-	// since holds, by finding, since when its recovery has been right.
+	// since maps a finding key to the time when its status became Repair.
 	since map[string]time.Time
-	// due holds, by finding, since when nothing but who acts on the shard has kept its recovery from beginning. It starts anew whenever
-	// deeds changes, which is what has been begun for the shard: whoever acts is at it then.
-	due   map[string]time.Time
-	deeds string
-	// probed holds, by alias, when a server was last tried.
+	// due maps a finding key to the time since which only shard ownership has blocked its recovery. It is reset whenever activity (see activityKey) changes, because that shows that the owner is working on the shard.
+	due      map[string]time.Time
+	activity string
+	// probed maps a tablet alias to the time of its last SQL probe.
 	probed map[string]time.Time
-	// doubted is since when the death of the primary has wanted to be confirmed, zero if it does not; asked is when agents were last
-	// asked about it.
-	doubted, asked time.Time
-	// begun is when the last recovery was begun, until it was seen in the ledger, or could not be begun. what is the finding that it is for, copied the
-	// tablet if it copies one's data.
-	begun        time.Time
-	what, copied string
-	// said is what was last reported.
-	said []string
+	// suspectedAt is when a primary failure began to await confirmation, or zero if none does. polledAt is when the agents were last polled about it.
+	suspectedAt, polledAt time.Time
+	// startedAt is when the last recovery was requested. It is cleared when the recovery appears in the history or fails to start. startedKey is the key of its finding, and cloneTarget is the tablet that it clones, if any.
+	startedAt               time.Time
+	startedKey, cloneTarget string
+	// reported is the signature of the previous step's findings.
+	reported []string
 }
 
-// Input is what is known at a step.
+// Input is the input to one step.
 type Input struct {
 	Evidence evidence.Input
-	Ledger   recovery.Ledger
-	// Unseen is time that has passed since the step before and that the times of steps leave out: the node's machine was suspended.
-	Unseen time.Duration
-	// Elsewhere says why this node does not act on the shard, such as that another one does; empty if it does. A node that does not
-	// act decides all the same, so that it can take over at once.
-	Elsewhere string
-	// Patience is how long a recovery must have been due without a break, and nothing been begun for the shard, until a node begins it that
-	// does not act on the shard: who does may not hear what this node hears. Zero is for ever.
-	Patience time.Duration
-	// Beginning says that what the last Begin asked for is still being written down: hooks may take their time. Refused has, by finding, when it was
-	// last found that its recovery could not be begun.
-	Beginning bool
-	Refused   map[string]time.Time
+	History  recovery.History
+	// Suspended is how long the node's host was suspended since the previous step. Step times do not include it.
+	Suspended time.Duration
+	// NotOwnerReason explains why this node does not own the shard, or is empty if it does. A non-owner still evaluates the shard so that it can take over immediately.
+	NotOwnerReason string
+	// TakeoverDelay is how long a recovery must be continuously due, with no recovery activity on the shard, before a non-owner starts it. The owner may be unable to reach the tablets that this node can. Zero disables takeover.
+	TakeoverDelay time.Duration
+	// Starting is true while the last StartRequest is still being submitted, which hooks can delay. Refused maps a finding key to the last time that its recovery failed to start.
+	Starting bool
+	Refused  map[string]time.Time
 }
 
-// Decided is a finding with what is done about it.
+// Decided is a finding together with the policy decision on it.
 type Decided struct {
 	analysis.Finding
-	// Since is when the finding became one that a recovery is right for; zero if it is not.
-	Since  time.Time
-	Ruling recovery.Ruling
-	// Instead says that this node acts on it in the place of the one that acts on the shard, and has not.
-	Instead bool
+	// Since is when the finding's status became Repair. It is zero for other statuses.
+	Since    time.Time
+	Decision recovery.Decision
+	// Takeover is true if this node runs the recovery because the shard's owner has not.
+	Takeover bool
 }
 
-// Begin asks for a recovery. The shard's lock is to be taken, and the preconditions read again from the servers.
-type Begin struct {
+// StartRequest requests a recovery. The recovery must take the shard lock and recheck its preconditions on the servers.
+type StartRequest struct {
 	Decided
-	// Statements are what was known, for the journal: see recovery.Past.
+	// Statements summarizes the evidence for the journal. See recovery.Attempt.
 	Statements []string
 }
 
-// Actions are what a step wants done.
+// Actions is the output of one step.
 type Actions struct {
-	// Begin is nil in nearly all steps.
-	Begin *Begin
-	// Probe lists tablets whose servers are to be tried over SQL, in order.
+	// Start is the recovery to start. It is nil in almost all steps.
+	Start *StartRequest
+	// Probe lists, in order, the tablets whose servers should be probed over SQL.
 	Probe []string
-	// Ask lists tablets whose agents are to be asked for their status now, in order.
-	Ask []string
-	// Findings is everything that was found, in order of priority; Changed says that it is not what it was at the step before.
+	// Poll lists, in order, the tablets whose agents should be polled for their status now.
+	Poll []string
+	// Findings lists all findings in priority order. Changed is true if they differ from the previous step's.
 	Findings []Decided
 	Changed  bool
-	// Next is when to step again at the latest; earlier when something comes in.
+	// Next is the deadline for the next step. The caller steps earlier when new input arrives.
 	Next time.Time
 }
 
-// Step looks at a shard. Times of steps must not run backwards; if they do, that is taken for a pause of the node.
+// Step runs one analysis pass over a shard. Step times should not decrease. A decrease is treated as a pause of the node.
 func Step(s State, in Input, now time.Time) (State, Actions) {
 	n := State{last: now, resumed: s.resumed, since: map[string]time.Time{}, due: map[string]time.Time{}, probed: map[string]time.Time{}}
-	n.begun, n.what, n.copied = s.begun, s.what, s.copied
-	if gap := now.Sub(s.last) + in.Unseen; s.last.IsZero() || gap > maxGap || gap < 0 {
+	n.startedAt, n.startedKey, n.cloneTarget = s.startedAt, s.startedKey, s.cloneTarget
+	if gap := now.Sub(s.last) + in.Suspended; s.last.IsZero() || gap > maxGap || gap < 0 {
 		n.resumed, s.since, s.due = now, nil, nil
 	}
 	in.Evidence.Resumed = n.resumed
 	w := evidence.Build(in.Evidence, now)
-	findings := analysis.Analyse(w)
-	if in.Elsewhere != "" && len(findings) > 0 {
-		if n.deeds = deeds(w, in.Ledger); n.deeds != s.deeds {
+	findings := analysis.Analyze(w)
+	if in.NotOwnerReason != "" && len(findings) > 0 {
+		if n.activity = activityKey(w, in.History); n.activity != s.activity {
 			s.due = nil
 		}
 	}
-	n.forgetBegun(in, now)
+	n.clearStarted(in, now)
 	var a Actions
 	for _, f := range findings {
 		a.Findings = append(a.Findings, n.decide(s, f, w, in))
 	}
-	doubt(a.Findings, w)
-	a.Begin = n.begin(a.Findings, w)
-	a.Probe = n.probe(s, w)
-	a.Ask = n.ask(s, a.Findings, w)
-	n.said = signature(a.Findings)
-	a.Changed = !slices.Equal(n.said, s.said)
+	flagUnknownPrimaryHealth(a.Findings, w)
+	a.Start = n.selectRecovery(a.Findings, w)
+	a.Probe = n.selectProbes(s, w)
+	a.Poll = n.selectPolls(s, a.Findings, w)
+	n.reported = signature(a.Findings)
+	a.Changed = !slices.Equal(n.reported, s.reported)
 	a.Next = n.next(a.Findings)
 	return n, a
 }
 
-// decide rules about one finding.
-func (n *State) decide(s State, f analysis.Finding, w *evidence.World, in Input) Decided {
+// decide returns the policy decision for one finding.
+func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Input) Decided {
 	d := Decided{Finding: f}
-	if f.Verdict == analysis.Repair {
+	if f.Status == analysis.Repair {
 		since, ok := s.since[f.Key()]
 		if !ok {
 			since = n.last
 		}
 		n.since[f.Key()], d.Since = since, since
 	}
-	d.Ruling = recovery.Rule(f, d.Since, w, in.Ledger)
-	if d.Ruling.Run && in.Elsewhere != "" {
-		d.Ruling, d.Instead = n.instead(s, d, in)
+	d.Decision = recovery.Decide(f, d.Since, w, in.History)
+	if d.Decision.Run && in.NotOwnerReason != "" {
+		d.Decision, d.Takeover = n.decideTakeover(s, d, in)
 	}
-	again := in.Refused[f.Key()].Add(Again)
-	if f.Cure == analysis.EmergencyReparent {
-		again = in.Refused[f.Key()].Add(againEmergency)
+	retryAt := in.Refused[f.Key()].Add(RetryDelay)
+	if f.Action == analysis.EmergencyReparent {
+		retryAt = in.Refused[f.Key()].Add(emergencyRetryDelay)
 	}
-	switch ready := n.resumed.Add(listen); {
-	case !d.Ruling.Run:
+	switch ready := n.resumed.Add(warmupPeriod); {
+	case !d.Decision.Run:
 	case n.last.Before(ready):
-		d.Ruling = recovery.Ruling{Why: "this node has only just begun to listen", Until: ready}
-	case !n.begun.IsZero() && n.last.Before(n.begun.Add(begins)):
-		d.Ruling = recovery.Ruling{Why: "a recovery of the shard is beginning", Until: n.begun.Add(begins)}
-	case n.last.Before(again):
-		d.Ruling = recovery.Ruling{Why: "it could not be begun a moment ago", Until: again}
+		d.Decision = recovery.Decision{Reason: "this node has just started or resumed and is still collecting status", Until: ready}
+	case !n.startedAt.IsZero() && n.last.Before(n.startedAt.Add(startTimeout)):
+		d.Decision = recovery.Decision{Reason: "another recovery is starting on the shard", Until: n.startedAt.Add(startTimeout)}
+	case n.last.Before(retryAt):
+		d.Decision = recovery.Decision{Reason: "the recovery recently failed to start and will be retried", Until: retryAt}
 	}
 	return d
 }
 
-// doubt marks the first of the emergencies of which nobody can tell while nothing shows that the primary serves: people should hear what keeps a lost
-// primary from being replaced. What older agents do not report of one that serves is no such thing.
-func doubt(ds []Decided, w *evidence.World) {
+// flagUnknownPrimaryHealth flags the first unclear emergency finding if there is no evidence that the primary is serving. This shows the operator which missing facts prevent a failover. Nothing is flagged for a serving primary, even if older agents omit some facts.
+func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
 	primary, known := w.Primary.Get()
 	t := w.Tablet(primary)
 	if !known || t == nil {
 		return
 	}
-	serves := fact.Or(fact.Holds(t.Status.Server.Responding), fact.Is(t.Own.Server, answers))
+	serves := fact.Or(fact.Holds(t.Status.Server.Responding), fact.Is(t.Own.Server, isReachable))
 	explained := func(d Decided) bool {
-		return d.Verdict != analysis.Unclear && (d.Cure == analysis.EmergencyReparent || d.Code == analysis.PrimaryUnreachable)
+		return d.Status != analysis.Unclear && (d.Action == analysis.EmergencyReparent || d.Code == analysis.PrimaryUnreachable)
 	}
 	if serves.IsTrue() || slices.ContainsFunc(ds, explained) {
 		return
 	}
-	if i := slices.IndexFunc(ds, func(d Decided) bool { return d.Cure == analysis.EmergencyReparent }); i >= 0 {
-		ds[i].Says, ds[i].Ruling.By = "nobody can tell whether the primary serves or is lost", recovery.ByDoubt
+	if i := slices.IndexFunc(ds, func(d Decided) bool { return d.Action == analysis.EmergencyReparent }); i >= 0 {
+		ds[i].Description, ds[i].Decision.BlockedBy = "cannot determine whether the primary is serving or has failed", recovery.ByMissingFacts
 	}
 }
 
-func answers(c evidence.Contact) bool { return c.Standing == evidence.Answers }
+func isReachable(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }
 
-// instead rules about what is due on a shard on which another node acts: it is left to that one for as long as this node has patience.
-func (n *State) instead(s State, d Decided, in Input) (recovery.Ruling, bool) {
+// decideTakeover decides on a due recovery for a shard that another node owns, and reports whether this node takes it over. The recovery is left to the owner until TakeoverDelay has passed.
+func (n *State) decideTakeover(s State, d Decided, in Input) (recovery.Decision, bool) {
 	due, ok := s.due[d.Key()]
 	if !ok {
 		due = n.last
 	}
 	n.due[d.Key()] = due
-	if vetoed := in.Ledger.Vetoed[d.Key()].Add(vetoLasts); n.last.Before(vetoed) {
-		return recovery.Ruling{Why: in.Elsewhere + ", where a hook refuses it", Until: vetoed, By: recovery.ByHook}, false
+	if vetoed := in.History.Vetoed[d.Key()].Add(vetoTTL); n.last.Before(vetoed) {
+		return recovery.Decision{Reason: in.NotOwnerReason + ", and a hook there vetoes the recovery", Until: vetoed, BlockedBy: recovery.ByHook}, false
 	}
-	switch until := due.Add(in.Patience); {
-	case in.Patience == 0:
-		return recovery.Ruling{Why: in.Elsewhere}, false
+	switch until := due.Add(in.TakeoverDelay); {
+	case in.TakeoverDelay == 0:
+		return recovery.Decision{Reason: in.NotOwnerReason}, false
 	case n.last.Before(until):
-		return recovery.Ruling{Why: fmt.Sprintf("%s; if nothing has begun after %s, this node does", in.Elsewhere, in.Patience), Until: until}, false
+		return recovery.Decision{Reason: fmt.Sprintf("%s; this node takes over if no recovery starts within %s", in.NotOwnerReason, in.TakeoverDelay), Until: until}, false
 	}
-	return recovery.Ruling{Run: true, Why: fmt.Sprintf("%s; %s, and has begun nothing for %s", d.Ruling.Why, in.Elsewhere, in.Patience)}, true
+	return recovery.Decision{Run: true, Reason: fmt.Sprintf("%s; %s but has started no recovery for %s", d.Decision.Reason, in.NotOwnerReason, in.TakeoverDelay)}, true
 }
 
-// deeds tells what has been begun for a shard from what had been before: the last recovery that has ended, and those that are under way. While that
-// is not known nothing is due, so that it is all the same what this says.
-func deeds(w *evidence.World, l recovery.Ledger) string {
+// activityKey returns a string that changes whenever a recovery starts or ends on the shard. It is built from the last finished recovery and the running ones. While these are unknown no recovery is due, so the value does not matter.
+func activityKey(w *evidence.Snapshot, l recovery.History) string {
 	var last int64
 	for _, p := range l.Past.OrElse(nil) {
 		last = max(last, p.Order)
@@ -231,39 +215,39 @@ func deeds(w *evidence.World, l recovery.Ledger) string {
 	return out
 }
 
-// forgetBegun notes that the recovery which was begun is in the ledger, or has not come to be.
-func (n *State) forgetBegun(in Input, now time.Time) {
-	if n.begun.IsZero() {
+// clearStarted clears startedAt once the requested recovery has appeared in the history or has failed to start.
+func (n *State) clearStarted(in Input, now time.Time) {
+	if n.startedAt.IsZero() {
 		return
 	}
-	if in.Beginning {
-		n.begun = now
+	if in.Starting {
+		n.startedAt = now
 		return
 	}
-	running := fact.Is(in.Ledger.Running, func(id string) bool { return id != "" })
-	over := fact.Is(in.Ledger.Past, func(past []recovery.Past) bool {
-		return slices.ContainsFunc(past, func(p recovery.Past) bool { return p.Over.After(n.begun) })
+	running := fact.Is(in.History.Running, func(id string) bool { return id != "" })
+	ended := fact.Is(in.History.Past, func(past []recovery.Attempt) bool {
+		return slices.ContainsFunc(past, func(p recovery.Attempt) bool { return p.ObservedEnd.After(n.startedAt) })
 	})
-	seen := fact.Or(running, over).IsTrue() || in.Ledger.Copying[n.copied] != ""
-	if refused := in.Refused[n.what]; seen || !refused.Before(n.begun) || !now.Before(n.begun.Add(begins)) {
-		n.begun = time.Time{}
+	seen := fact.Or(running, ended).IsTrue() || in.History.Copying[n.cloneTarget] != ""
+	if refused := in.Refused[n.startedKey]; seen || !refused.Before(n.startedAt) || !now.Before(n.startedAt.Add(startTimeout)) {
+		n.startedAt = time.Time{}
 	}
 }
 
-// begin takes the first recovery that may run: findings are in order of priority. A shard has one at a time, whatever else it needs.
-func (n *State) begin(ds []Decided, w *evidence.World) *Begin {
+// selectRecovery selects the highest-priority recovery that may run. Only one recovery at a time starts on a shard.
+func (n *State) selectRecovery(ds []Decided, w *evidence.Snapshot) *StartRequest {
 	for i := range ds {
-		if !ds[i].Ruling.Run {
+		if !ds[i].Decision.Run {
 			continue
 		}
-		n.begun, n.what, n.copied = n.last, ds[i].Key(), ""
-		if ds[i].Cure.Copies() {
-			n.copied = ds[i].Tablet
+		n.startedAt, n.startedKey, n.cloneTarget = n.last, ds[i].Key(), ""
+		if ds[i].Action.MayClone() {
+			n.cloneTarget = ds[i].Tablet
 		}
-		b := &Begin{Decided: ds[i], Statements: recovery.Statements(w)}
+		b := &StartRequest{Decided: ds[i], Statements: recovery.Statements(w)}
 		for j := range ds[i+1:] {
-			if other := &ds[i+1+j]; other.Ruling.Run {
-				other.Ruling = recovery.Ruling{Why: string(ds[i].Code) + " comes first"}
+			if other := &ds[i+1+j]; other.Decision.Run {
+				other.Decision = recovery.Decision{Reason: string(ds[i].Code) + " must be resolved first"}
 			}
 		}
 		return b
@@ -271,19 +255,19 @@ func (n *State) begin(ds []Decided, w *evidence.World) *Begin {
 	return nil
 }
 
-// probe chooses whose server is to be tried: the primary's unless its agent says that it answers, and those of agents that are gone.
-func (n *State) probe(s State, w *evidence.World) []string {
+// selectProbes returns the tablets to probe over SQL: the primary, unless its agent reports that it responds, and tablets whose agents are unreachable.
+func (n *State) selectProbes(s State, w *evidence.Snapshot) []string {
 	var out []string
 	for _, t := range w.Tablets {
-		every, well := probeOthers, fact.Is(t.Own.Agent, answers)
+		interval, healthy := replicaProbeInterval, fact.Is(t.Own.Agent, isReachable)
 		if fact.EqualTo(w.Primary, t.Alias).IsTrue() {
-			every, well = probePrimary, fact.And(well, fact.Holds(t.Status.Server.Responding))
+			interval, healthy = primaryProbeInterval, fact.And(healthy, fact.Holds(t.Status.Server.Responding))
 		}
 		last := s.probed[t.Alias]
 		switch {
-		case well.IsTrue():
+		case healthy.IsTrue():
 			continue
-		case n.last.Sub(last) >= every || last.After(n.last):
+		case n.last.Sub(last) >= interval || last.After(n.last):
 			out, last = append(out, t.Alias), n.last
 		}
 		n.probed[t.Alias] = last
@@ -291,55 +275,55 @@ func (n *State) probe(s State, w *evidence.World) []string {
 	return out
 }
 
-// ask chooses whose agents are to say at once what they see: the others', when the primary is dead and they have not noticed yet.
-func (n *State) ask(s State, ds []Decided, w *evidence.World) []string {
-	doubtful := func(d Decided) bool {
-		return d.Verdict == analysis.Unconfirmed && (d.Code == analysis.PrimaryServerDead || d.Code == analysis.PrimaryProcessesDead)
+// selectPolls returns the tablets whose agents should be polled now. These are the replicas, when the primary is reported dead and they have not yet confirmed it.
+func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []string {
+	unconfirmed := func(d Decided) bool {
+		return d.Status == analysis.Unconfirmed && (d.Code == analysis.PrimaryServerDead || d.Code == analysis.PrimaryProcessesDead)
 	}
-	if !slices.ContainsFunc(ds, doubtful) {
+	if !slices.ContainsFunc(ds, unconfirmed) {
 		return nil
 	}
-	n.doubted, n.asked = s.doubted, s.asked
-	if n.doubted.IsZero() {
-		n.doubted = n.last
+	n.suspectedAt, n.polledAt = s.suspectedAt, s.polledAt
+	if n.suspectedAt.IsZero() {
+		n.suspectedAt = n.last
 	}
-	if n.last.Sub(n.doubted) > askTime || n.last.Sub(n.asked) < askEvery {
+	if n.last.Sub(n.suspectedAt) > pollWindow || n.last.Sub(n.polledAt) < pollInterval {
 		return nil
 	}
-	n.asked = n.last
+	n.polledAt = n.last
 	var out []string
 	for _, t := range w.Tablets {
-		if fact.And(fact.EqualTo(w.Primary, t.Alias).Not(), fact.Is(t.Own.Agent, answers)).IsTrue() {
+		if fact.And(fact.EqualTo(w.Primary, t.Alias).Not(), fact.Is(t.Own.Agent, isReachable)).IsTrue() {
 			out = append(out, t.Alias)
 		}
 	}
 	return out
 }
 
-// next is when something changes by time alone.
+// next returns when to step again if no new input arrives.
 func (n *State) next(ds []Decided) time.Time {
-	pause := Calm
-	// What nobody can tell, such as what older agents never report, does not change by looking more often.
-	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Verdict != analysis.Unclear }) {
-		pause = Alert
+	pause := IdleInterval
+	// Stepping more often does not resolve unclear findings, such as those caused by facts that older agents never report.
+	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Status != analysis.Unclear }) {
+		pause = AlertInterval
 	}
 	next := n.last.Add(pause)
-	if !n.asked.IsZero() && n.last.Sub(n.doubted) <= askTime {
-		next = n.asked.Add(askEvery)
+	if !n.polledAt.IsZero() && n.last.Sub(n.suspectedAt) <= pollWindow {
+		next = n.polledAt.Add(pollInterval)
 	}
 	for _, d := range ds {
-		if !d.Ruling.Until.IsZero() && d.Ruling.Until.After(n.last) && d.Ruling.Until.Before(next) {
-			next = d.Ruling.Until
+		if !d.Decision.Until.IsZero() && d.Decision.Until.After(n.last) && d.Decision.Until.Before(next) {
+			next = d.Decision.Until
 		}
 	}
 	return next
 }
 
-// signature is what of findings is worth being told again when it changes.
+// signature returns the parts of the findings whose change should be reported.
 func signature(ds []Decided) []string {
 	out := make([]string, len(ds))
 	for i, d := range ds {
-		out[i] = d.Key() + " " + d.Verdict.String() + ": " + d.Ruling.Why
+		out[i] = d.Key() + " " + d.Status.String() + ": " + d.Decision.Reason
 	}
 	return out
 }

@@ -1,9 +1,6 @@
-// Package evidence is what is known of a shard, and from whom: the records, what each agent reports at first hand, what
-// replicas and peers see of their primary, and what observers get when they try to reach somebody. Build makes a World of
-// it in which everything is a fact with its source and time, or unknown with the reason.
+// Package evidence assembles the known state of a shard. Its inputs are the topology records, each agent's status, the replicas' and peers' views of the primary, and the results of connection attempts. Build turns them into a Snapshot, in which every value is either a fact with a source and time or unknown with a reason.
 //
-// It is pure and it only describes. What is absent or too old is unknown: it never makes something look well, and it never makes it
-// look dead. What follows from the facts is package analysis' business.
+// The package is pure and only describes. Missing or stale data is unknown, and never makes a tablet appear healthy or failed. Package analysis draws the conclusions.
 package evidence
 
 import (
@@ -18,28 +15,26 @@ import (
 )
 
 const (
-	// Quiet is how long an agent on a living stream may say nothing before it counts as silent: it sends at least each
-	// 500 ms, so two reports are missing.
-	Quiet = 1500 * time.Millisecond
-	// RecordsMaxAge is how long ago the topology may have confirmed the records: an etcd that changes its leader takes up
-	// to two seconds.
+	// AgentSilenceTimeout is how long an open status stream may be idle before the agent counts as silent. Agents report at least every 500 ms, so this is two missed reports.
+	AgentSilenceTimeout = 1500 * time.Millisecond
+	// RecordsMaxAge is how long records remain valid after the topology last confirmed them. It allows for an etcd leader election, which takes up to two seconds.
 	RecordsMaxAge = 5 * time.Second
 )
 
-// Standing is what came of the last attempts to reach somebody.
-type Standing uint8
+// Reachability is the result of the latest connection attempts to an agent or server.
+type Reachability uint8
 
-// The values of Standing. There is none for "not tried": that is an unknown fact.
+// Reachability values. If no attempt was made, the fact is unknown.
 const (
-	Answers Standing = iota + 1 // the other side answered, if only with an error of its own
-	Refused                     // its host answered that nobody listens there
-	Silent                      // nothing came back, or the connection broke
+	Reachable Reachability = iota + 1 // the peer responded, possibly with an error
+	Refused                           // the host refused the connection
+	Silent                            // no response, or the connection broke
 )
 
-// String is the standing in one word.
-func (s Standing) String() string {
+// String returns the reachability as one word.
+func (s Reachability) String() string {
 	switch s {
-	case Answers:
+	case Reachable:
 		return "answers"
 	case Refused:
 		return "refused"
@@ -49,32 +44,32 @@ func (s Standing) String() string {
 	return "unknown"
 }
 
-// Contact is a standing and since when it has been so, by the observer's clock.
+// Contact is a reachability and the time since which it has held, on the observer's clock.
 type Contact struct {
-	Standing Standing
-	Since    time.Time
+	Reachability Reachability
+	Since        time.Time
 }
 
-// String is for people.
+// String formats the contact for display.
 func (c Contact) String() string {
-	return c.Standing.String() + " since " + c.Since.UTC().Format("15:04:05.000")
+	return c.Reachability.String() + " since " + c.Since.UTC().Format("15:04:05.000")
 }
 
-// View is how one observer sees one tablet: its agent by the stream of statuses, its server by the dba account over SQL.
+// View is one observer's view of one tablet. The agent is observed through its status stream, and the server over SQL with the dba account.
 type View struct {
-	// Observer is the name of this control node, or the alias of the tablet whose agent looked.
+	// Observer is the name of this control node or the alias of the observing tablet.
 	Observer string
 	Agent    fact.Fact[Contact]
 	Server   fact.Fact[Contact]
 }
 
-// Lease is the lease of a reign as the topology has it. A lease that nobody holds has no Holder.
+// Lease is the primary lease as recorded in the topology. Holder is empty if the lease is not held.
 type Lease struct {
 	Holder string
 	Term   uint64
 }
 
-// String is for people.
+// String formats the lease. Do not change the text: it is part of recovery.Statements, which are stored and compared.
 func (l Lease) String() string {
 	if l.Holder == "" {
 		return "held by nobody"
@@ -82,13 +77,12 @@ func (l Lease) String() string {
 	return "held by " + l.Holder
 }
 
-// LeaseOf is the lease by its record, as the topology had it at a moment; nil if nobody held it.
+// LeaseOf converts a lease record that was read at the given time to a fact. rec is nil if the lease was not held.
 func LeaseOf(rec *topov1.Lease, at time.Time) fact.Fact[Lease] {
 	return fact.Known(Lease{Holder: rec.GetAlias(), Term: rec.GetTerm()}, at, "topology")
 }
 
-// HoldsLeases says whether a tablet's agent is known to hold a lease while it reigns: by its own word, or by its record.
-// Of one that does not, nothing follows from nobody holding the lease.
+// HoldsLeases reports whether a tablet's agent is known, from its status or its record, to hold a lease while it is primary. For other agents, the absence of a lease proves nothing.
 func HoldsLeases(o Observation) bool {
 	if slices.Contains(o.Status.GetCapabilities().GetNames(), "lease_1") {
 		return true
@@ -97,9 +91,9 @@ func HoldsLeases(o Observation) bool {
 	return o.Status.GetCapabilities() == nil && since != nil && since.AsTime().Equal(o.Record.GetRegisteredAt().AsTime())
 }
 
-// Input is what an observer has gathered of one shard.
+// Input is the raw data that an observer has collected about one shard.
 type Input struct {
-	// Observer is the control node that looks; Release the version of its binary.
+	// Observer is the name of the observing control node. Release is the version of its binary.
 	Observer, Release string
 	// Keyspace, Shard and Tablets are the records. RecordsAt is when the topology last confirmed that they are current;
 	// zero if it never did.
@@ -107,38 +101,37 @@ type Input struct {
 	Shard     *topov1.Shard
 	Tablets   []*topov1.Tablet
 	RecordsAt time.Time
-	// Lease is unknown while the topology cannot be asked.
+	// Lease is unknown while the topology is unreachable.
 	Lease fact.Fact[Lease]
-	// Reports holds, by alias, what the agents sent to this observer.
+	// Reports holds the latest observation of each agent, by alias.
 	Reports map[string]Observation
-	// Servers holds, by alias, what this observer got when it tried the server over SQL.
+	// Servers holds the results of this observer's SQL probes, by alias.
 	Servers map[string]fact.Fact[Contact]
-	// Resumed is when the observer last went on after it had stood still itself: nothing was silent before that, nobody
-	// listened. Zero if it never stood still.
+	// Resumed is when the observer last resumed from a pause, or zero if it was never paused. Silence before that time does not count, because the observer was not receiving.
 	Resumed time.Time
 }
 
-// World is all that is known of one shard at one moment. It is not changed once built.
-type World struct {
+// Snapshot is an immutable view of one shard at one point in time.
+type Snapshot struct {
 	Keyspace, Shard   string
 	Now               time.Time
 	Observer, Release string
-	// Policy is the keyspace's durability as its record says; unspecified means by the number of replicas.
+	// Policy is the durability policy in the keyspace record. If it is unspecified, the number of replicas determines it.
 	Policy fact.Fact[topov1.Durability]
-	// Term and Primary are those of the shard's record: 0 and "" before the first primary.
+	// Term and Primary come from the shard record. They are 0 and "" until the shard is initialized.
 	Term    fact.Fact[uint64]
 	Primary fact.Fact[string]
 	Lease   fact.Fact[Lease]
-	// Listed says that Tablets are all of the shard.
+	// Listed is true if Tablets is the complete list of the shard's tablets.
 	Listed fact.Fact[bool]
-	// Tablets are in the order of their aliases.
+	// Tablets is sorted by alias.
 	Tablets []*Tablet
 }
 
-// Tablet is what is known of one tablet.
+// Tablet holds the facts about one tablet.
 type Tablet struct {
 	Alias string
-	// The next ones are of the tablet's record.
+	// These facts come from the tablet record.
 	Cell          fact.Fact[string]
 	Type          fact.Fact[topov1.TabletType]
 	Host          fact.Fact[string]
@@ -146,19 +139,19 @@ type Tablet struct {
 	RecordVersion fact.Fact[string]
 	RecordFlavor  fact.Fact[string]
 	Promotion     fact.Fact[topov1.Promotion]
-	// Own is this observer's view; Others those of the agents of other tablets, by name.
+	// Own is this observer's view. Others holds the views of the other tablets' agents, sorted by alias.
 	Own    View
 	Others []View
-	// ReceivedAt is when the newest report came, by the observer's clock.
+	// ReceivedAt is when the latest report arrived, on the observer's clock.
 	ReceivedAt fact.Fact[time.Time]
 	Status     Status
 }
 
-// Path is KEYSPACE/SHARD.
-func (w *World) Path() string { return w.Keyspace + "/" + w.Shard }
+// Path returns KEYSPACE/SHARD.
+func (w *Snapshot) Path() string { return w.Keyspace + "/" + w.Shard }
 
-// Tablet returns the tablet of an alias, or nil.
-func (w *World) Tablet(alias string) *Tablet {
+// Tablet returns the tablet with the given alias, or nil.
+func (w *Snapshot) Tablet(alias string) *Tablet {
 	for _, t := range w.Tablets {
 		if t.Alias == alias {
 			return t
@@ -167,13 +160,11 @@ func (w *World) Tablet(alias string) *Tablet {
 	return nil
 }
 
-// Build puts together what is known at now. Ages are judged here and nowhere else: a report that is older than MaxAge, or
-// whose stream has broken, is unknown, and so are records that the topology has not confirmed for RecordsMaxAge. What is older than Resumed is old
-// in any case: the time in which this node's machine was suspended is in no age.
-func Build(in Input, now time.Time) *World {
-	w := &World{
+// Build creates the snapshot for the time now. It is the only place that checks ages. A report is unknown if it is older than MaxAge or its stream has broken. Records are unknown if the topology has not confirmed them within RecordsMaxAge. Data from before Resumed is always stale, because ages exclude the time for which this host was suspended.
+func Build(in Input, now time.Time) *Snapshot {
+	w := &Snapshot{
 		Keyspace: in.Shard.GetKeyspace(), Shard: in.Shard.GetName(), Now: now, Observer: in.Observer, Release: in.Release,
-		Lease: in.Lease.Fresh(now, in.most(RecordsMaxAge, now)),
+		Lease: in.Lease.Fresh(now, in.maxAge(RecordsMaxAge, now)),
 	}
 	rec := recordReader(in, now)
 	if in.Keyspace == nil {
@@ -197,23 +188,23 @@ func Build(in Input, now time.Time) *World {
 	return w
 }
 
-// most is how old something may be that is usually believed for so long.
-func (in Input) most(age time.Duration, now time.Time) time.Duration {
+// maxAge limits age to the time since the observer resumed.
+func (in Input) maxAge(age time.Duration, now time.Time) time.Duration {
 	return min(age, now.Sub(in.Resumed))
 }
 
-// recordReader reads the records: unknown as a whole if the topology has not confirmed them lately.
+// recordReader returns a reader for topology records. All its facts are unknown if the topology has not confirmed the records recently.
 func recordReader(in Input, now time.Time) *reader {
 	r := &reader{at: in.RecordsAt, source: "topology"}
 	switch {
 	case in.RecordsAt.IsZero():
 		r.missing, r.why = fact.NeverReported, "the topology has not been read"
-	case now.Sub(in.RecordsAt) > in.most(RecordsMaxAge, now):
+	case now.Sub(in.RecordsAt) > in.maxAge(RecordsMaxAge, now):
 		r.missing, r.why = fact.Stale, "the topology has not confirmed its records since "+in.RecordsAt.UTC().Format("15:04:05.000")
 	default:
 		return r
 	}
-	r.gone = true
+	r.invalid = true
 	return r
 }
 
@@ -223,10 +214,10 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 	out := &Tablet{
 		Alias: alias, Cell: field(rec, "", t.Cell), Type: enum(rec, "", t.Type), Host: field(rec, "", t.Host), Port: field(rec, "", t.MysqlPort),
 		RecordVersion: field(rec, "", t.ServerVersion), RecordFlavor: field(rec, "", t.Flavor),
-		// A record without a rule says neutral: it is the default, not something that nobody told.
+		// An unset promotion rule means neutral, not unknown.
 		Promotion: fact.Map(rec.always(true), func(bool) topov1.Promotion { return t.GetPromotion() }),
 		Own: View{
-			Observer: in.Observer, Agent: agentContact(in, o, now), Server: in.Servers[alias].Fresh(now, in.most(MaxAge, now)),
+			Observer: in.Observer, Agent: agentContact(in, o, now), Server: in.Servers[alias].Fresh(now, in.maxAge(MaxAge, now)),
 		},
 	}
 	r := statusReader(in, o, alias, now)
@@ -237,37 +228,36 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 	return out
 }
 
-// agentContact is what the stream of statuses says by itself: that something comes, that nothing comes, that it broke.
+// agentContact derives an agent's reachability from whether its status stream is active, idle or broken.
 func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
-	heard := o.ReceivedAt
-	if in.Resumed.After(heard) {
-		heard = in.Resumed
+	lastSeen := o.ReceivedAt
+	if in.Resumed.After(lastSeen) {
+		lastSeen = in.Resumed
 	}
 	switch {
 	case o.Unreachable != "" && o.TriedAt.Before(in.Resumed):
-		return fact.Missing[Contact](fact.Stale, "it has not been tried since this node went on")
+		return fact.Missing[Contact](fact.Stale, "no connection attempt since this node resumed")
 	case o.Unreachable != "" && o.Refused:
 		return fact.Known(Contact{Refused, o.Since}, o.TriedAt, in.Observer).Fresh(now, MaxContactAge)
 	case o.Unreachable != "":
 		return fact.Known(Contact{Silent, o.Since}, o.TriedAt, in.Observer).Fresh(now, maxSilentAge)
 	case o.Status == nil:
 		return fact.Missing[Contact](fact.NeverReported, "the agent has not been reached yet")
-	case now.Sub(o.ReceivedAt) <= Quiet:
-		return fact.Known(Contact{Answers, o.ReceivedAt}, o.ReceivedAt, in.Observer)
-	case now.Sub(heard) <= Quiet:
-		return fact.Missing[Contact](fact.Stale, "nothing was heard since this node went on")
+	case now.Sub(o.ReceivedAt) <= AgentSilenceTimeout:
+		return fact.Known(Contact{Reachable, o.ReceivedAt}, o.ReceivedAt, in.Observer)
+	case now.Sub(lastSeen) <= AgentSilenceTimeout:
+		return fact.Missing[Contact](fact.Stale, "no report since this node resumed")
 	}
-	return fact.Known(Contact{Silent, heard}, now, in.Observer)
+	return fact.Known(Contact{Silent, lastSeen}, now, in.Observer)
 }
 
-// MaxContactAge is how old an attempt to reach somebody may be: whoever watches an agent that is gone tries it again at least
-// each five seconds, and half of that comes on top so that not all do so at the same moment.
+// MaxContactAge is how long the result of a connection attempt remains valid. An unreachable agent is retried at least every five seconds, plus up to 50% jitter.
 const MaxContactAge = 8 * time.Second
 
-// maxSilentAge is the same for somebody who takes connections and says nothing, which each attempt waits five seconds for.
+// maxSilentAge is the equivalent for a peer that accepts connections but does not respond, where each attempt takes another five seconds.
 const maxSilentAge = 15 * time.Second
 
-// statusReader reads a report, or says why all of it is unknown.
+// statusReader returns a reader for a status report. If the report is missing or stale, all its facts are unknown with that reason.
 func statusReader(in Input, o Observation, alias string, now time.Time) *reader {
 	r := &reader{at: o.ReceivedAt, source: alias, unknowns: o.Status.GetUnknowns()}
 	switch {
@@ -276,17 +266,16 @@ func statusReader(in Input, o Observation, alias string, now time.Time) *reader 
 	case o.Status == nil:
 		r.missing, r.why = fact.NeverReported, "no report yet"
 	case o.Stale(now), o.ReceivedAt.Before(in.Resumed):
-		r.missing, r.why = fact.Stale, "the last report came "+now.Sub(o.ReceivedAt).Round(time.Millisecond).String()+" ago"
+		r.missing, r.why = fact.Stale, "the last report arrived "+now.Sub(o.ReceivedAt).Round(time.Millisecond).String()+" ago"
 	default:
 		return r
 	}
-	r.gone = true
+	r.invalid = true
 	return r
 }
 
-// addPeers turns what agents report of each other into views of those whom they see. Of an agent that says nothing of another tablet there
-// is a view in which everything is unknown: it may see what nobody else does.
-func (w *World) addPeers() {
+// addPeers converts the agents' reports about their peers to views of those peers. An agent that reports nothing about a tablet contributes a view with unknown facts, because it might be the only observer that can reach the tablet.
+func (w *Snapshot) addPeers() {
 	for _, seen := range w.Tablets {
 		for _, observer := range w.Tablets {
 			if observer != seen {
@@ -306,12 +295,12 @@ func (t *Tablet) viewOf(alias string) View {
 	return View{Observer: t.Alias}
 }
 
-// contact puts a peer's standing, which has the numbers of Standing, and its age together; without an age it holds since the report.
-func contact(standing fact.Fact[tabletv1.Contact], age fact.Fact[time.Duration]) fact.Fact[Contact] {
-	return fact.Map(standing, func(c tabletv1.Contact) Contact {
-		return Contact{Standing(c), standing.At().Add(-age.OrElse(0))}
+// contact combines a peer's reachability and its age. tabletv1.Contact has the same numeric values as Reachability. Without an age, the contact dates from the report.
+func contact(reachability fact.Fact[tabletv1.Contact], age fact.Fact[time.Duration]) fact.Fact[Contact] {
+	return fact.Map(reachability, func(c tabletv1.Contact) Contact {
+		return Contact{Reachability(c), reachability.At().Add(-age.OrElse(0))}
 	})
 }
 
-// Aliases returns those of a map in order.
+// Aliases returns the sorted keys of m.
 func Aliases[T any](m map[string]T) []string { return slices.Sorted(maps.Keys(m)) }

@@ -13,24 +13,24 @@ import (
 )
 
 const (
-	// MaxAge is how old a report may be: agents send one at least each 500 ms, so six are missing.
+	// MaxAge is the age after which a report is stale. Agents report at least every 500 ms, so this is six missed reports.
 	MaxAge = 3 * time.Second
-	// MaxLag is how far behind a replica may be and still count as well.
+	// MaxLag is the highest replication lag at which a replica counts as healthy.
 	MaxLag = 30 * time.Second
 )
 
-// Health sums up a tablet or a shard.
+// Health is the overall state of a tablet or shard.
 type Health int
 
-// The values of Health, in no order of badness.
+// Health values. They are not ordered by severity.
 const (
-	Unknown  Health = iota // nobody has reported lately
-	OK                     // all is as it should be
-	Degraded               // it serves, but something is missing
-	Down                   // it does not serve
+	Unknown  Health = iota // no recent report
+	OK                     // healthy
+	Degraded               // serving, but with a problem
+	Down                   // not serving
 )
 
-// String is the word for people and for JSON.
+// String returns the name used in text and JSON output.
 func (h Health) String() string {
 	switch h {
 	case OK:
@@ -46,24 +46,23 @@ func (h Health) String() string {
 // Observation is a tablet's record with the newest report of its agent.
 type Observation struct {
 	Record *topov1.Tablet
-	// Status is nil while nothing was reported.
+	// Status is nil until the first report arrives.
 	Status *tabletv1.FullStatus
-	// ReceivedAt is when the report came in, by the observer's clock.
+	// ReceivedAt is when the report arrived, on the observer's clock.
 	ReceivedAt time.Time
-	// Unreachable is why there is no newer report; empty while the stream is up.
+	// Unreachable is the error that ended the status stream. It is empty while the stream is up.
 	Unreachable string
-	// Refused says that the agent's host answered that nobody listens; Since is when the stream broke or the first attempt
-	// failed, TriedAt when the last attempt was made. They mean nothing while Unreachable is empty.
+	// Refused is true if the agent's host refused the connection. Since is when the stream broke or the first attempt failed, and TriedAt is the time of the last attempt. These fields are valid only if Unreachable is set.
 	Refused        bool
 	Since, TriedAt time.Time
 }
 
-// Stale says that there is no report that can be believed now.
+// Stale reports whether the report is missing or older than MaxAge.
 func (o Observation) Stale(now time.Time) bool {
 	return o.Status == nil || now.Sub(o.ReceivedAt) > MaxAge
 }
 
-// Summary is a health with its reasons.
+// Summary is a health value with the reasons for it.
 type Summary struct {
 	Health  Health
 	Reasons []string
@@ -76,7 +75,7 @@ func (s *Summary) add(h Health, format string, args ...any) {
 	}
 }
 
-// rank orders by how much a person should care.
+// rank orders health values by severity.
 func rank(h Health) int {
 	switch h {
 	case OK:
@@ -89,7 +88,7 @@ func rank(h Health) int {
 	return 3
 }
 
-// TabletHealth sums up one tablet. The shard's record says who should reign.
+// TabletHealth summarizes the health of one tablet. The shard record determines whether it should be the primary.
 func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	s := Summary{Health: OK}
 	if o.Stale(now) {
@@ -103,10 +102,10 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	server := o.Status.GetServer()
 	switch truth(server, func(v *tabletv1.ServerStatus) *bool { return v.Responding }) {
 	case fact.Unknown:
-		s.add(Unknown, "whether the server answers is not reported")
+		s.add(Unknown, "the server's liveness is not reported")
 		return s
 	case fact.False:
-		s.add(Down, "the server does not answer%s", detail(server.GetLastError()))
+		s.add(Down, "the server does not respond%s", detail(server.GetLastError()))
 		return s
 	}
 	if shard.GetTerm() > 0 && o.Record.GetAlias() == shard.GetPrimary() {
@@ -115,20 +114,20 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 		s.replica(o.Status)
 	}
 	if n := o.Status.GetRedo().GetUndecided(); n > 0 {
-		s.add(Degraded, "%d transactions across shards wait for their decision", n)
+		s.add(Degraded, "%d cross-shard transactions are waiting for a commit decision", n)
 	}
 	if redo := o.Status.GetRedo(); redo.GetFailing() > 0 {
-		s.add(Degraded, "%d committed transactions across shards cannot be replayed here%s", redo.GetFailing(), detail(redo.GetLastError()))
+		s.add(Degraded, "%d committed cross-shard transactions cannot be replayed on this tablet%s", redo.GetFailing(), detail(redo.GetLastError()))
 	}
 	if why := server.GetLastError(); why != "" && len(s.Reasons) == 0 {
-		s.add(Degraded, "its agent cannot do its duty: %s", why)
+		s.add(Degraded, "the agent cannot reconcile the server: %s", why)
 	}
 	return s
 }
 
 func (s *Summary) primary(status *tabletv1.FullStatus) {
 	server := status.GetServer()
-	if why := Unapplied(status); why != "" {
+	if why := PromotionWaitReason(status); why != "" {
 		s.add(Down, "%s", why)
 		return
 	}
@@ -140,60 +139,59 @@ func (s *Summary) primary(status *tabletv1.FullStatus) {
 	case fact.True:
 		s.add(Down, "the primary is read-only%s", detail(server.GetLastError()))
 	case fact.Unknown:
-		s.add(Unknown, "whether the primary takes writes is not reported")
+		s.add(Unknown, "the primary's read_only setting is not reported")
 	}
 	if server.StuckCommits == nil {
-		s.add(Unknown, "whether commits wait for an acknowledgement is not reported")
+		s.add(Unknown, "the number of commits waiting for a semi-sync ACK is not reported")
 	} else if n := server.GetStuckCommits(); n > 0 {
-		s.add(Degraded, "%d commits wait for an acknowledgement", n)
+		s.add(Degraded, "%d commits are waiting for a semi-sync ACK", n)
 	}
 	switch truth(status.GetReplication(), func(v *tabletv1.ReplicationStatus) *bool { return v.Configured }) {
 	case fact.True:
 		s.add(Degraded, "the primary has a replication source")
 	case fact.Unknown:
-		s.add(Unknown, "whether the primary has a replication source is not reported")
+		s.add(Unknown, "the primary's replication source is not reported")
 	}
 }
 
-// Unapplied says what a tablet that is to reign waits for, and what a person can do, if it is known to be closed and at work on what it
-// had received as a replica. Else it is empty.
-func Unapplied(status *tabletv1.FullStatus) string {
-	rep, family := status.GetReplication(), families[status.GetServer().GetFlavor()]
+// PromotionWaitReason explains why a new primary is not yet writable, and what the operator can do. It returns "" unless the tablet is known to be read-only and still applying its relay log.
+func PromotionWaitReason(status *tabletv1.FullStatus) string {
+	rep, flavor := status.GetReplication(), flavorsByName[status.GetServer().GetFlavor()]
 	if !status.GetServer().GetReadOnly() || rep.GetReceiver() != "No" || rep.GetApplier() != "Yes" || rep.Received == nil || rep.Applied == nil {
 		return ""
 	}
 	if status.GetOwnType() == topov1.TabletType_TABLET_TYPE_SPARE { // it was demoted
 		return ""
 	}
-	received, errReceived := gtid.Parse(family, rep.GetReceived())
-	applied, errApplied := gtid.Parse(family, rep.GetApplied())
+	received, errReceived := gtid.Parse(flavor, rep.GetReceived())
+	applied, errApplied := gtid.Parse(flavor, rep.GetApplied())
 	if errReceived != nil || errApplied != nil || applied.Contains(received) != fact.False {
 		return ""
 	}
-	const opens = "the primary opens when it has applied all that it has received"
+	const waiting = "the primary becomes writable once it has applied its relay log"
 	switch delay := rep.GetDelay().AsDuration(); {
 	case rep.GetApplierBlocked():
-		return opens + ", and its applier waits for a lock, such as a backup's: end the session that holds it (SHOW PROCESSLIST)"
+		return waiting + ", but the applier is waiting for a lock, such as a backup lock; end the session that holds it (SHOW PROCESSLIST)"
 	case delay > 0:
-		return fmt.Sprintf("%s, which it holds back for %v on purpose", opens, delay)
+		return fmt.Sprintf("%s, but the applier has a configured delay of %v", waiting, delay)
 	}
-	return opens
+	return waiting
 }
 
 func (s *Summary) replica(status *tabletv1.FullStatus) {
 	switch truth(status.GetServer(), func(v *tabletv1.ServerStatus) *bool { return v.ReadOnly }) {
 	case fact.False:
-		s.add(Degraded, "the replica takes writes")
+		s.add(Degraded, "the replica is writable")
 	case fact.Unknown:
-		s.add(Unknown, "whether the replica takes writes is not reported")
+		s.add(Unknown, "the replica's read_only setting is not reported")
 	}
 	rep := status.GetReplication()
 	switch truth(rep, func(v *tabletv1.ReplicationStatus) *bool { return v.Configured }) {
 	case fact.Unknown:
-		s.add(Unknown, "replication is not reported")
+		s.add(Unknown, "replication status is not reported")
 		return
 	case fact.False:
-		s.add(Degraded, "replication is not set up%s", detail(status.GetServer().GetLastError()))
+		s.add(Degraded, "replication is not configured%s", detail(status.GetServer().GetLastError()))
 		return
 	}
 	if rep.Receiver == nil || rep.Applier == nil {
@@ -209,12 +207,12 @@ func (s *Summary) replica(status *tabletv1.FullStatus) {
 	switch {
 	case ok && lag > MaxLag:
 		s.add(Degraded, "%s behind", lag.Round(time.Second))
-	case !ok && rep.GetReceiver() == "Yes" && rep.GetApplier() == "Yes": // while it does not run, there is nothing to report
-		s.add(Unknown, "how far it is behind is not reported")
+	case !ok && rep.GetReceiver() == "Yes" && rep.GetApplier() == "Yes": // stopped replicas report no lag
+		s.add(Unknown, "replication lag is not reported")
 	}
 }
 
-// Lag is how far a replica is behind: by the primary's heartbeat, or else by the server's own figure.
+// Lag returns the replication lag measured by the primary's heartbeat, falling back to Seconds_Behind_Source.
 func Lag(status *tabletv1.FullStatus) (time.Duration, bool) {
 	lag := status.GetLag()
 	switch {
@@ -226,7 +224,7 @@ func Lag(status *tabletv1.FullStatus) (time.Duration, bool) {
 	return 0, false
 }
 
-// ShardHealth sums up a shard by its tablets: down without a primary that serves, degraded if a tablet is not well.
+// ShardHealth summarizes the health of a shard. The shard is down if it has no serving primary, and degraded if any other tablet is unhealthy.
 func ShardHealth(rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[string]Observation, now time.Time) Summary {
 	s := Summary{Health: OK}
 	if rec.GetTerm() == 0 || rec.GetPrimary() == "" {
@@ -256,11 +254,11 @@ func ShardHealth(rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[strin
 		semi := primary.Status.GetSemiSync()
 		switch has := truth(semi, func(v *tabletv1.SemiSyncStatus) *bool { return v.Available }); {
 		case has == fact.False:
-			s.add(Degraded, "the server of %s has no semi-sync: commits wait for no acknowledgement", rec.GetPrimary())
+			s.add(Degraded, "semi-sync is not available on %s, so commits do not wait for an ACK", rec.GetPrimary())
 		case semi == nil || semi.Clients == nil:
-			s.add(Unknown, "%s: how many replicas acknowledge commits is not reported", rec.GetPrimary())
+			s.add(Unknown, "%s: the number of semi-sync replicas is not reported", rec.GetPrimary())
 		case semi.GetClients() < durability.Acks:
-			s.add(Degraded, "no replica acknowledges commits: they wait")
+			s.add(Degraded, "commits are blocked because no semi-sync replica is connected")
 		}
 	}
 	slices.Sort(s.Reasons)

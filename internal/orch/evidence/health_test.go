@@ -35,31 +35,31 @@ func observation(alias string, change func(*tabletv1.FullStatus)) evidence.Obser
 
 var shard = &topov1.Shard{Term: proto.Uint64(3), Primary: proto.String("a-1")}
 
-func TestTablet(t *testing.T) {
+func TestTabletHealth(t *testing.T) {
 	tests := []struct {
 		name, alias string
 		change      func(*tabletv1.FullStatus)
 		want        evidence.Health
 		reason      string
 	}{
-		{"primary well", "a-1", nil, evidence.OK, ""},
-		{"replica well", "a-2", nil, evidence.OK, ""},
-		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = proto.Bool(false) }, evidence.Down, "does not answer"},
+		{"healthy primary", "a-1", nil, evidence.OK, ""},
+		{"healthy replica", "a-2", nil, evidence.OK, ""},
+		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = proto.Bool(false) }, evidence.Down, "does not respond"},
 		{"not reported", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, evidence.Unknown, "not reported"},
 		{"no server at all", "a-2", func(s *tabletv1.FullStatus) { s.Server = nil }, evidence.Unknown, "not reported"},
 		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = proto.Bool(true) }, evidence.Down, "fenced"},
 		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(true) }, evidence.Down, "read-only"},
-		{"read-only primary, and why", "a-1", func(s *tabletv1.FullStatus) {
+		{"read-only primary with a reason", "a-1", func(s *tabletv1.FullStatus) {
 			s.Server.ReadOnly, s.Server.LastError = proto.Bool(true), proto.String("no room")
 		}, evidence.Down, "read-only: no room"},
 		{"primary, unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "not reported"},
-		{"primary follows", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) }, evidence.Degraded, "source"},
-		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, evidence.Degraded, "takes writes"},
-		{"primary, stuck commits unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.StuckCommits = nil }, evidence.Unknown, "whether commits wait"},
+		{"primary has a source", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) }, evidence.Degraded, "source"},
+		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, evidence.Degraded, "is writable"},
+		{"primary, stuck commits unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.StuckCommits = nil }, evidence.Unknown, "number of commits waiting"},
 		{"primary, source unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = nil }, evidence.Unknown, "source is not reported"},
 		{"primary, replication unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication = nil }, evidence.Unknown, "source is not reported"},
-		{"replica, read-only unknown", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "takes writes is not reported"},
-		{"replica, lag unknown", "a-2", func(s *tabletv1.FullStatus) { s.Lag = nil }, evidence.Unknown, "behind is not reported"},
+		{"replica, read-only unknown", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "read_only setting is not reported"},
+		{"replica, lag unknown", "a-2", func(s *tabletv1.FullStatus) { s.Lag = nil }, evidence.Unknown, "lag is not reported"},
 		{"stopped replica, no lag", "a-2", func(s *tabletv1.FullStatus) { s.Lag, s.Replication.Applier = nil, proto.String("No") }, evidence.Degraded, "applier"},
 		{"connecting", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") }, evidence.Degraded, "receiver"},
 		{"applier stopped", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, evidence.Degraded, "applier"},
@@ -81,22 +81,22 @@ func TestTablet(t *testing.T) {
 	}
 }
 
-func TestUnapplied(t *testing.T) {
-	const opens = "the primary opens when it has applied all that it has received"
+func TestPromotionWaitReason(t *testing.T) {
+	const waiting = "the primary becomes writable once it has applied its relay log"
 	for _, tt := range []struct {
 		name   string
 		change func(*tabletv1.FullStatus)
-		want   string // how the reason ends
+		want   string // suffix of the reason
 	}{
-		{"at work", func(*tabletv1.FullStatus) {}, opens},
+		{"applying", func(*tabletv1.FullStatus) {}, waiting},
 		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) }, "(SHOW PROCESSLIST)"},
-		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) }, "for 1h0m0s on purpose"},
-		{"through", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received }, "fenced: why"},
+		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) }, "configured delay of 1h0m0s"},
+		{"fully applied", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received }, "fenced: why"},
 		{"demoted", func(s *tabletv1.FullStatus) { s.OwnType = topov1.TabletType_TABLET_TYPE_SPARE.Enum() }, "fenced: why"},
-		{"it still receives", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") }, "fenced: why"},
+		{"still receiving", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") }, "fenced: why"},
 		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, "fenced: why"},
 		{"applied is not reported", func(s *tabletv1.FullStatus) { s.Replication.Applied = nil }, "fenced: why"},
-		{"the family is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: why"},
+		{"the flavor is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: why"},
 	} {
 		got := evidence.TabletHealth(observation("a-1", func(s *tabletv1.FullStatus) {
 			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("why"), proto.Bool(true), proto.String("mariadb")
@@ -121,8 +121,8 @@ func TestStaleIsUnknown(t *testing.T) {
 	}
 }
 
-func TestShard(t *testing.T) {
-	well := func() map[string]evidence.Observation {
+func TestShardHealth(t *testing.T) {
+	healthy := func() map[string]evidence.Observation {
 		acknowledged := func(s *tabletv1.FullStatus) { s.SemiSync = &tabletv1.SemiSyncStatus{Clients: proto.Uint32(2)} }
 		return map[string]evidence.Observation{"a-1": observation("a-1", acknowledged), "a-2": observation("a-2", nil), "a-3": observation("a-3", nil)}
 	}
@@ -132,12 +132,12 @@ func TestShard(t *testing.T) {
 		rec    *topov1.Shard
 		want   evidence.Health
 	}{
-		{"well", func(map[string]evidence.Observation) {}, shard, evidence.OK},
+		{"healthy", func(map[string]evidence.Observation) {}, shard, evidence.OK},
 		{"new", func(map[string]evidence.Observation) {}, &topov1.Shard{}, evidence.Down},
 		{"primary gone", func(m map[string]evidence.Observation) { delete(m, "a-1") }, shard, evidence.Down},
 		{"primary silent", func(m map[string]evidence.Observation) { m["a-1"] = evidence.Observation{Record: m["a-1"].Record} }, shard, evidence.Unknown},
 		{"replica silent", func(m map[string]evidence.Observation) { m["a-2"] = evidence.Observation{Record: m["a-2"].Record} }, shard, evidence.Degraded},
-		{"nobody acknowledges", func(m map[string]evidence.Observation) {
+		{"no semi-sync replica", func(m map[string]evidence.Observation) {
 			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{Clients: proto.Uint32(0)}
 		}, shard, evidence.Degraded},
 		{"acknowledgers unknown", func(m map[string]evidence.Observation) {
@@ -149,7 +149,7 @@ func TestShard(t *testing.T) {
 		}, shard, evidence.Degraded},
 	}
 	for _, tt := range tests {
-		tablets := well()
+		tablets := healthy()
 		tt.change(tablets)
 		if got := evidence.ShardHealth(tt.rec, &topov1.Keyspace{}, tablets, now); got.Health != tt.want {
 			t.Errorf("%s: %s, %v", tt.name, got.Health, got.Reasons)

@@ -12,16 +12,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// SilentAfter is how long a receiver that calls itself running may get nothing before it counts as having lost its source:
-// heartbeats come each 500 ms, so two are missing. Servers themselves take up to a minute to notice.
-const SilentAfter = 1500 * time.Millisecond
+// ReceiverIdleTimeout is how long a running receiver may get no data before it counts as having lost its source. Heartbeats arrive every 500 ms, so this is two missed heartbeats. The server itself takes up to a minute to notice.
+const ReceiverIdleTimeout = 1500 * time.Millisecond
 
-// both makes a fact of two; it is unknown if either is.
+// both combines two facts. The result is unknown if either is unknown.
 func both[A, B, R any](a fact.Fact[A], b fact.Fact[B], fn func(A, B) R) fact.Fact[R] {
 	return fact.Match(a, func(x A) fact.Fact[R] { return fact.Map(b, func(y B) R { return fn(x, y) }) }, fact.Missing[R])
 }
 
-// ReceiverFailure is what kind of trouble the receiver is in, by its error's number and text.
+// ReceiverFailure classifies the receiver's last error by its number and text.
 func (t *Tablet) ReceiverFailure() fact.Fact[flavor.Failure] {
 	r := t.Status.Replication
 	if n, known := r.LastIOErrno.Get(); known && n == 0 {
@@ -30,47 +29,45 @@ func (t *Tablet) ReceiverFailure() fact.Fact[flavor.Failure] {
 	return both(r.LastIOErrno, r.LastIOError, flavor.ReceiverFailure)
 }
 
-// ApplierFailure is what kind of trouble the applier is in.
+// ApplierFailure classifies the applier's last error.
 func (t *Tablet) ApplierFailure() fact.Fact[flavor.Failure] {
 	return fact.Map(t.Status.Replication.LastSQLErrno, flavor.ApplierFailure)
 }
 
-// Follows says whether the server is set up to replicate from another tablet's server.
-func (t *Tablet) Follows(source *Tablet) fact.Truth {
+// ReplicatesFrom reports whether the server is configured to replicate from source.
+func (t *Tablet) ReplicatesFrom(source *Tablet) fact.Truth {
 	r := t.Status.Replication
 	return fact.And(fact.Holds(r.Configured), fact.Equal(r.SourceHost, source.Host), fact.Equal(r.SourcePort, source.Port))
 }
 
-// Sees says whether the receiver gets something from its source: transactions or heartbeats, not merely that it calls itself
-// running, which it does for up to a minute after a silent death.
-func (t *Tablet) Sees() fact.Truth {
+// Receiving reports whether the receiver gets transactions or heartbeats from its source. The thread state is not sufficient, because it remains "Yes" for up to a minute after the source fails silently.
+func (t *Tablet) Receiving() fact.Truth {
 	r := t.Status.Replication
 	age := both(r.LastHeartbeatAt, t.Status.TakenAt, func(beat, taken time.Time) time.Duration { return taken.Sub(beat) })
-	beat, fresh := fact.AtMost(age, SilentAfter), fact.AtMost(r.SilentFor, SilentAfter)
+	beat, fresh := fact.AtMost(age, ReceiverIdleTimeout), fact.AtMost(r.SilentFor, ReceiverIdleTimeout)
 	if beat.IsFalse() && !fresh.IsFalse() {
-		beat = fact.Unknown // while transactions come no heartbeat is sent: that it is old says nothing
+		beat = fact.Unknown // a source sends no heartbeats while it sends transactions
 	}
 	return fact.And(fact.EqualTo(r.Receiver, "Yes"), fact.Or(fresh, beat))
 }
 
-// Lost says whether the receiver has lost its source: it is trying to connect again without having been turned away, or
-// has given up for want of a connection, or gets nothing.
-func (t *Tablet) Lost() fact.Truth {
+// LostSource reports whether the receiver has lost its source. That is the case if it is reconnecting without having been denied access, has stopped with a connection error, or gets no data.
+func (t *Tablet) LostSource() fact.Truth {
 	r, failure := t.Status.Replication, t.ReceiverFailure()
-	gone := func(f flavor.Failure) bool { return f == flavor.Refused || f == flavor.Unreachable }
+	connectionLost := func(f flavor.Failure) bool { return f == flavor.Refused || f == flavor.Unreachable }
 	return fact.Or(
-		fact.And(fact.EqualTo(r.Receiver, "Connecting"), fact.Is(failure, func(f flavor.Failure) bool { return gone(f) || f == flavor.NoFailure })),
-		fact.And(fact.EqualTo(r.Receiver, "No"), fact.Is(failure, gone)),
-		fact.And(fact.EqualTo(r.Receiver, "Yes"), fact.Above(r.SilentFor, SilentAfter)),
+		fact.And(fact.EqualTo(r.Receiver, "Connecting"), fact.Is(failure, func(f flavor.Failure) bool { return connectionLost(f) || f == flavor.NoFailure })),
+		fact.And(fact.EqualTo(r.Receiver, "No"), fact.Is(failure, connectionLost)),
+		fact.And(fact.EqualTo(r.Receiver, "Yes"), fact.Above(r.SilentFor, ReceiverIdleTimeout)),
 	)
 }
 
-// Refused says whether the source's host answered the receiver that nobody listens there.
-func (t *Tablet) Refused() fact.Truth {
+// SourceRefused reports whether the receiver's connection attempts fail with "connection refused".
+func (t *Tablet) SourceRefused() fact.Truth {
 	return fact.And(fact.EqualTo(t.Status.Replication.Receiver, "Connecting"), fact.EqualTo(t.ReceiverFailure(), flavor.Refused))
 }
 
-// Version is the server's version: as it reports it, or as it was registered if its agent is not heard.
+// Version returns the reported server version, or the version in the tablet record if the agent is unreachable.
 func (t *Tablet) Version() fact.Fact[*flavor.Flavor] {
 	version, name := t.Status.Server.Version, t.Status.Server.Flavor
 	if reason, _, unknown := version.Why(); unknown && (reason == fact.Unreachable || reason == fact.Stale) {
@@ -88,7 +85,7 @@ func (t *Tablet) Version() fact.Fact[*flavor.Flavor] {
 	})
 }
 
-// parsed is a fact of what a text says; a text that cannot be read is unknown.
+// parsed parses a text fact. The result is unknown if parsing fails.
 func parsed[T any](text fact.Fact[string], parse func(string) (T, error)) fact.Fact[T] {
 	s, known := text.Get()
 	if !known {
@@ -102,21 +99,21 @@ func parsed[T any](text fact.Fact[string], parse func(string) (T, error)) fact.F
 	return fact.Known(v, text.At(), text.Source())
 }
 
-// Position is the server's whole position.
+// Position returns the server's executed GTID position.
 func (t *Tablet) Position() fact.Fact[gtid.Position] {
 	name, known := t.Status.Server.Flavor.Get()
-	if !known || families[name] == gtid.NoFamily {
-		return fact.Missing[gtid.Position](fact.NeverReported, "the server's family is not known")
+	if !known || flavorsByName[name] == gtid.NoFlavor {
+		return fact.Missing[gtid.Position](fact.NeverReported, "the server's flavor is unknown")
 	}
-	return parsed(t.Status.Server.Executed, func(text string) (gtid.Position, error) { return gtid.Parse(families[name], text) })
+	return parsed(t.Status.Server.Executed, func(text string) (gtid.Position, error) { return gtid.Parse(flavorsByName[name], text) })
 }
 
-// Errant is what this server has and the primary lacks although it did not come from it: empty if there is nothing. It is
-// known only once the primary reports to have begun the reign of the term, because from then on it has all that it will
-// ever have of earlier reigns; its own newer transactions, which the replica may have reported sooner, do not count.
+// Errant returns the transactions that this server has, the primary lacks, and the primary did not originate, or "" if there are none. The primary's own transactions are excluded because the replica's report may be newer than the primary's.
+//
+// The result is unknown until the primary reports that it has started the given term. From then on it receives no more transactions from earlier terms.
 func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[string] {
-	if !fact.Equal(primary.Status.ReignTerm, term).IsTrue() {
-		return fact.Missing[string](fact.NeverReported, "the primary has not reported to reign in this term")
+	if !fact.Equal(primary.Status.PrimaryTerm, term).IsTrue() {
+		return fact.Missing[string](fact.NeverReported, "the primary has not reported that it started this term")
 	}
 	mine, theirs := t.Position(), primary.Position()
 	a, known := mine.Get()
@@ -125,27 +122,27 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 		return both(mine, theirs, func(gtid.Position, gtid.Position) string { return "" })
 	}
 	diff, err := a.Subtract(b)
-	id, numbered := primary.Status.Server.ServerID.Get()
+	id, idKnown := primary.Status.Server.ServerID.Get()
 	switch {
 	case err != nil:
 		return fact.Missing[string](fact.QueryFailed, err.Error())
-	case a.Family() != gtid.MariaDB:
+	case a.Flavor() != gtid.MariaDB:
 		return fact.Map(primary.Status.Server.ServerUUID, func(uuid string) string { return foreignSet(diff.Set(), uuid) })
-	case !numbered:
+	case !idKnown:
 		return fact.Map(primary.Status.Server.ServerID, func(uint32) string { return "" })
 	}
 	if runs := foreignRuns(diff.Runs(), id); runs != "" {
 		return fact.Known(runs, mine.At(), mine.Source())
 	}
-	// The position is the newest transaction alone; one that was begun here before it may be the primary's, or nobody else's.
-	begun := t.begun(a, id)
-	if len(begun) == 0 {
+	// A MariaDB position shows only the latest transaction. An earlier one that originated here may or may not exist on the primary.
+	last := t.lastGTIDsByServer(a, id)
+	if len(last) == 0 {
 		return fact.Known("", mine.At(), mine.Source())
 	}
 	return fact.Match(primary.Status.Server.BinlogState,
 		func(state string) fact.Fact[string] {
-			disowned := fact.And(t.Follows(primary), fact.EqualTo(t.ReceiverFailure(), flavor.Diverged))
-			return unlisted(begun, state, mine, fact.Or(fact.Equal(t.Status.ReignTerm, term), disowned))
+			rejected := fact.And(t.ReplicatesFrom(primary), fact.EqualTo(t.ReceiverFailure(), flavor.Diverged))
+			return missingFromBinlogState(last, state, mine, fact.Or(fact.Equal(t.Status.PrimaryTerm, term), rejected))
 		},
 		func(reason fact.Reason, why string) fact.Fact[string] {
 			if !diff.Empty() || b.Contains(a).IsTrue() {
@@ -155,9 +152,8 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 		})
 }
 
-// begun is the last transaction of each server but one that a server of MariaDB has, by its position and by the state of its binlog
-// if that is known: agents of 0.1 do not report it, and their replicas are to be repaired all the same.
-func (t *Tablet) begun(position gtid.Position, but uint32) []gtid.Triple {
+// lastGTIDsByServer returns, for a MariaDB server, the last GTID from each originating server other than exclude. It uses the position and, if known, gtid_binlog_state. Agents of release 0.1 do not report the latter, but their replicas must still be repaired.
+func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gtid.Triple {
 	list, _ := position.Domains()
 	if more, err := gtid.ParseTriples(t.Status.Server.BinlogState.OrElse("")); err == nil {
 		list = append(slices.Clone(list), more...)
@@ -166,14 +162,13 @@ func (t *Tablet) begun(position gtid.Position, but uint32) []gtid.Triple {
 		return cmp.Or(cmp.Compare(x.Domain, y.Domain), cmp.Compare(x.Server, y.Server), cmp.Compare(y.Seq, x.Seq))
 	})
 	list = slices.CompactFunc(list, func(x, y gtid.Triple) bool { return x.Domain == y.Domain && x.Server == y.Server })
-	return slices.DeleteFunc(list, func(x gtid.Triple) bool { return x.Server == but })
+	return slices.DeleteFunc(list, func(x gtid.Triple) bool { return x.Server == exclude })
 }
 
-// unlisted is what a server of MariaDB has beyond the state of the primary's binlog, although the primary's position is of a higher
-// number: the end of a former primary's history that nobody else has got, or what was written on a replica that has gone on to replicate.
-// Where the state does not tell of a server it is unknown, unless foreign says that this is no gap in the state: the replica had the first
-// transaction of the present reign already, and since then only the primary begins any; or the primary has told it that their histories differ.
-func unlisted(mine []gtid.Triple, state string, from fact.Fact[gtid.Position], foreign fact.Truth) fact.Fact[string] {
+// missingFromBinlogState returns the GTIDs of a MariaDB server that are beyond the primary's gtid_binlog_state, even though the primary's position has a higher sequence number. These are the unreplicated last transactions of a former primary, or writes on a replica that then continued to replicate.
+//
+// If the state has no entry for an originating server, it may just be incomplete, so the result is unknown unless foreign is true. The caller sets foreign if the replica already has the first transaction of the current term, after which only the primary originates transactions. It also sets it if the primary has rejected the replica as diverged.
+func missingFromBinlogState(mine []gtid.Triple, state string, from fact.Fact[gtid.Position], foreign fact.Truth) fact.Fact[string] {
 	listed, err := gtid.ParseTriples(state)
 	if err != nil {
 		return fact.Missing[string](fact.QueryFailed, err.Error())
@@ -185,7 +180,7 @@ func unlisted(mine []gtid.Triple, state string, from fact.Fact[gtid.Position], f
 		case at < 0 && foreign == fact.True:
 			out = append(out, gtid.Run{Domain: m.Domain, Server: m.Server, First: m.Seq, Last: m.Seq}.String())
 		case at < 0:
-			return fact.Missing[string](fact.NeverReported, "the primary's binlog does not tell of server "+strconv.FormatUint(uint64(m.Server), 10))
+			return fact.Missing[string](fact.NeverReported, "the primary's binlog state has no entry for server "+strconv.FormatUint(uint64(m.Server), 10))
 		case listed[at].Seq < m.Seq:
 			out = append(out, gtid.Run{Domain: m.Domain, Server: m.Server, First: listed[at].Seq + 1, Last: m.Seq}.String())
 		}
@@ -193,7 +188,7 @@ func unlisted(mine []gtid.Triple, state string, from fact.Fact[gtid.Position], f
 	return fact.Known(strings.Join(out, ","), from.At(), from.Source())
 }
 
-// foreignSet is the part of a set that a server did not begin itself, as text.
+// foreignSet formats the part of set that did not originate on the server with the given UUID.
 func foreignSet(set gtid.Set, uuid string) string {
 	var out []string
 	for _, line := range strings.Split(set.String(), ",") {
@@ -204,7 +199,7 @@ func foreignSet(set gtid.Set, uuid string) string {
 	return strings.Join(out, ",")
 }
 
-// foreignRuns is those runs whose last transaction another server began, as text.
+// foreignRuns formats the runs whose last transaction did not originate on the server with the given ID.
 func foreignRuns(runs []gtid.Run, id uint32) string {
 	var out []string
 	for _, r := range runs {
@@ -215,5 +210,5 @@ func foreignRuns(runs []gtid.Run, id uint32) string {
 	return strings.Join(out, ",")
 }
 
-// families are those of positions, by the flavor that a server reports.
-var families = map[string]gtid.Family{"mysql": gtid.MySQL, "mariadb": gtid.MariaDB}
+// flavorsByName maps the flavor name in a status to the GTID flavor.
+var flavorsByName = map[string]gtid.Flavor{"mysql": gtid.MySQL, "mariadb": gtid.MariaDB}

@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// Status is a FullStatus as facts: each field has its own.
+// Status mirrors FullStatus with one fact per field.
 type Status struct {
 	Alias, Keyspace, Shard fact.Fact[string]
 	AgentVersion           fact.Fact[string]
@@ -21,7 +21,7 @@ type Status struct {
 	AgentStartedAt         fact.Fact[time.Time]
 	TakenAt                fact.Fact[time.Time]
 	TopoType, OwnType      fact.Fact[topov1.TabletType]
-	Term, ReignTerm        fact.Fact[uint64]
+	Term, PrimaryTerm      fact.Fact[uint64]
 	Fenced                 fact.Fact[bool]
 	FenceReason            fact.Fact[string]
 	PrimaryAlias           fact.Fact[string]
@@ -38,11 +38,11 @@ type Status struct {
 	Lease                  AgentLease
 	Peers                  []Peer
 	Clone                  Clone
-	ExtraFiles             fact.Fact[uint32]
-	NewestExtra            fact.Fact[string]
+	ErrantFiles            fact.Fact[uint32]
+	NewestErrantFile       fact.Fact[string]
 }
 
-// Server is ServerStatus as facts.
+// Server mirrors ServerStatus with one fact per field.
 type Server struct {
 	Running, Responding, Starting    fact.Fact[bool]
 	Pid                              fact.Fact[uint32]
@@ -63,7 +63,7 @@ type Server struct {
 	DiskBlockedFor, CommitBlockedFor fact.Fact[time.Duration]
 }
 
-// Replication is ReplicationStatus as facts.
+// Replication mirrors ReplicationStatus with one fact per field.
 type Replication struct {
 	Configured                fact.Fact[bool]
 	SourceHost                fact.Fact[string]
@@ -81,11 +81,11 @@ type Replication struct {
 	SilentFor                 fact.Fact[time.Duration]
 	Delay                     fact.Fact[time.Duration]
 	Held                      fact.Fact[bool]
-	Owed                      fact.Fact[string]
+	RequiredPosition          fact.Fact[string]
 	ApplierBlocked, Emptied   fact.Fact[bool]
 }
 
-// SemiSync is SemiSyncStatus as facts.
+// SemiSync mirrors SemiSyncStatus with one fact per field.
 type SemiSync struct {
 	Available, SourceEnabled      fact.Fact[bool]
 	ReplicaEnabled, ReplicaActive fact.Fact[bool]
@@ -98,34 +98,34 @@ type SemiSync struct {
 	AckCount                      fact.Fact[uint32]
 }
 
-// Redo is RedoStatus as facts.
+// Redo mirrors RedoStatus with one fact per field.
 type Redo struct {
 	Undecided, Failing fact.Fact[uint32]
 	OldestAt           fact.Fact[time.Time]
 	LastError          fact.Fact[string]
 }
 
-// AgentLease is LeaseStatus as facts: what the agent itself believes of its lease.
+// AgentLease mirrors LeaseStatus, the agent's own view of its lease, with one fact per field.
 type AgentLease struct {
 	TopologyReachable, Held fact.Fact[bool]
 	Term                    fact.Fact[uint64]
-	Left, ReignLeft         fact.Fact[time.Duration]
+	Left, LeadershipLeft    fact.Fact[time.Duration]
 	Confirmations           []Confirmation
-	PromisedTerm            fact.Fact[uint64]
-	PromisedLeft            fact.Fact[time.Duration]
+	GrantedTerm             fact.Fact[uint64]
+	GrantLeft               fact.Fact[time.Duration]
 	RevokedTerm             fact.Fact[uint64]
 	LapsedAt                fact.Fact[time.Time]
 	LapseReason             fact.Fact[string]
 }
 
-// Confirmation is what another tablet answered when the agent asked it to confirm its reign.
+// Confirmation is another tablet's reply to the primary's request to confirm its leadership.
 type Confirmation struct {
 	Alias   fact.Fact[string]
 	Left    fact.Fact[time.Duration]
 	Refusal fact.Fact[string]
 }
 
-// Peer is how an agent sees another tablet.
+// Peer is an agent's view of another tablet.
 type Peer struct {
 	Alias                   fact.Fact[string]
 	Agent, Server           fact.Fact[tabletv1.Contact]
@@ -133,7 +133,7 @@ type Peer struct {
 	Term                    fact.Fact[uint64]
 }
 
-// Clone is CloneStatus as facts.
+// Clone mirrors CloneStatus with one fact per field.
 type Clone struct {
 	ID, Donor, Error fact.Fact[string]
 	Phase            fact.Fact[tabletv1.ClonePhase]
@@ -141,21 +141,21 @@ type Clone struct {
 	Bytes, Total     fact.Fact[uint64]
 }
 
-// reader makes facts of fields with explicit presence.
+// reader converts protobuf fields with explicit presence to facts.
 type reader struct {
 	at     time.Time
 	source string
-	// unknowns says, by field path, why a field is absent.
+	// unknowns maps the path of an absent field to the reason for its absence.
 	unknowns map[string]string
-	// gone says that nothing of it can be believed, for the reason in missing and why.
-	gone    bool
+	// invalid makes every fact unknown, for the reason given by missing and why.
+	invalid bool
 	missing fact.Reason
 	why     string
 }
 
-// field is the fact of one field; path is its place in the report, for the reasons that the agent gave.
+// field converts one field to a fact. If the field is absent, path is used to look up the reason that the agent gave.
 func field[T any](r *reader, path string, p *T) fact.Fact[T] {
-	if r.gone {
+	if r.invalid {
 		return fact.Missing[T](r.missing, r.why)
 	}
 	if p != nil {
@@ -174,10 +174,10 @@ func field[T any](r *reader, path string, p *T) fact.Fact[T] {
 	return fact.FromPtr[T](nil, r.at, r.source)
 }
 
-// always is a fact that is known whenever the reader's source can be believed.
+// always returns v as a fact that is known whenever the reader's source is valid.
 func (r *reader) always(v bool) fact.Fact[bool] { return field(r, "", &v) }
 
-// enum is the fact of a field with an enumeration: its zero, and numbers that this release has no name for, are unknown.
+// enum converts an enum field to a fact. The zero value and values that this release does not define are unknown.
 func enum[E interface {
 	~int32
 	protoreflect.Enum
@@ -204,8 +204,8 @@ func timestamp(r *reader, path string, t *timestamppb.Timestamp) fact.Fact[time.
 	return field(r, path, &v)
 }
 
-// or is m, or an empty message if it is absent: then all its fields are.
-func or[M any](m *M) *M {
+// orEmpty returns m, or an empty message if m is nil.
+func orEmpty[M any](m *M) *M {
 	if m == nil {
 		return new(M)
 	}
@@ -213,36 +213,36 @@ func or[M any](m *M) *M {
 }
 
 func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
-	m := or(msg)
+	m := orEmpty(msg)
 	s := Status{
 		Alias: field(r, "alias", m.Alias), Keyspace: field(r, "keyspace", m.Keyspace), Shard: field(r, "shard", m.Shard),
 		AgentVersion: field(r, "agent_version", m.AgentVersion), AgentStartedAt: timestamp(r, "agent_started_at", m.AgentStartedAt),
 		TakenAt: timestamp(r, "taken_at", m.TakenAt), TopoType: enum(r, "topo_type", m.TopoType), OwnType: enum(r, "own_type", m.OwnType),
-		Term: field(r, "term", m.Term), ReignTerm: field(r, "reign_term", m.ReignTerm), TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
+		Term: field(r, "term", m.Term), PrimaryTerm: field(r, "reign_term", m.ReignTerm), TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
 		FenceReason: field(r, "fence_reason", m.FenceReason), PrimaryAlias: field(r, "primary_alias", m.PrimaryAlias),
-		Server: readServer(r, or(m.Server)), Replication: readReplication(r, or(m.Replication)), SemiSync: readSemiSync(r, or(m.SemiSync)),
-		SecondsBehind: field(r, "lag.seconds_behind", or(m.Lag).SecondsBehind), HeartbeatLag: duration(r, "lag.heartbeat_lag", or(m.Lag).HeartbeatLag),
-		BootID: field(r, "host.boot_id", or(m.Host).BootId), PausedFor: duration(r, "host.paused_for", or(m.Host).PausedFor),
-		PausedUntil: timestamp(r, "host.paused_until", or(m.Host).PausedUntil),
+		Server: readServer(r, orEmpty(m.Server)), Replication: readReplication(r, orEmpty(m.Replication)), SemiSync: readSemiSync(r, orEmpty(m.SemiSync)),
+		SecondsBehind: field(r, "lag.seconds_behind", orEmpty(m.Lag).SecondsBehind), HeartbeatLag: duration(r, "lag.heartbeat_lag", orEmpty(m.Lag).HeartbeatLag),
+		BootID: field(r, "host.boot_id", orEmpty(m.Host).BootId), PausedFor: duration(r, "host.paused_for", orEmpty(m.Host).PausedFor),
+		PausedUntil: timestamp(r, "host.paused_until", orEmpty(m.Host).PausedUntil),
 	}
 	var names *[]string
 	if m.Capabilities != nil {
 		names = &m.Capabilities.Names
 	}
 	s.Capabilities = field(r, "capabilities", names)
-	redo := or(m.Redo)
+	redo := orEmpty(m.Redo)
 	s.Redo = Redo{
 		Undecided: field(r, "redo.undecided", redo.Undecided), Failing: field(r, "redo.failing", redo.Failing),
 		OldestAt: timestamp(r, "redo.oldest_at", redo.OldestAt), LastError: field(r, "redo.last_error", redo.LastError),
 	}
-	s.Lease = readLease(r, or(m.Lease))
-	clone := or(m.Clone)
+	s.Lease = readLease(r, orEmpty(m.Lease))
+	clone := orEmpty(m.Clone)
 	s.Clone = Clone{
 		ID: field(r, "clone.id", clone.Id), Donor: field(r, "clone.donor", clone.Donor), Error: field(r, "clone.error", clone.Error),
 		Phase: enum(r, "clone.phase", clone.Phase), StartedAt: timestamp(r, "clone.started_at", clone.StartedAt),
 		Bytes: field(r, "clone.bytes", clone.Bytes), Total: field(r, "clone.total_bytes", clone.TotalBytes),
 	}
-	s.ExtraFiles, s.NewestExtra = field(r, "extra.files", or(m.Extra).Files), field(r, "extra.newest", or(m.Extra).Newest)
+	s.ErrantFiles, s.NewestErrantFile = field(r, "extra.files", orEmpty(m.Extra).Files), field(r, "extra.newest", orEmpty(m.Extra).Newest)
 	for _, p := range m.GetPeers().GetList() {
 		s.Peers = append(s.Peers, Peer{
 			Alias: field(r, "peers", p.Alias), Agent: enum(r, "peers", p.Agent), Server: enum(r, "peers", p.Server),
@@ -284,7 +284,7 @@ func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 		Heartbeats: field(r, "replication.heartbeats", m.Heartbeats), LastHeartbeatAt: timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
 		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod), SilentFor: duration(r, "replication.silent_for", m.SilentFor),
 		Held: field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
-		Owed: field(r, "replication.owed", m.Owed), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
+		RequiredPosition: field(r, "replication.owed", m.Owed), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
 		Emptied: field(r, "replication.emptied", m.Emptied),
 	}
 }
@@ -292,8 +292,8 @@ func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 func readLease(r *reader, m *tabletv1.LeaseStatus) AgentLease {
 	l := AgentLease{
 		TopologyReachable: field(r, "lease.topology_reachable", m.TopologyReachable), Held: field(r, "lease.held", m.Held),
-		Term: field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left), ReignLeft: duration(r, "lease.reign_left", m.ReignLeft),
-		PromisedTerm: field(r, "lease.promised_term", m.PromisedTerm), PromisedLeft: duration(r, "lease.promised_left", m.PromisedLeft),
+		Term: field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left), LeadershipLeft: duration(r, "lease.reign_left", m.ReignLeft),
+		GrantedTerm: field(r, "lease.promised_term", m.PromisedTerm), GrantLeft: duration(r, "lease.promised_left", m.PromisedLeft),
 		RevokedTerm: field(r, "lease.revoked_term", m.RevokedTerm), LapsedAt: timestamp(r, "lease.lapsed_at", m.LapsedAt),
 		LapseReason: field(r, "lease.lapse_reason", m.LapseReason),
 	}

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// fill sets all fields of a message, those of other packages' messages to an empty one.
+// fill recursively sets every field of m. Messages from other packages get zero values.
 func fill(m protoreflect.Message) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
@@ -59,7 +59,7 @@ func known(v reflect.Value) (n int) {
 	return n
 }
 
-func build(st *tabletv1.FullStatus, at time.Time) *evidence.World {
+func build(st *tabletv1.FullStatus, at time.Time) *evidence.Snapshot {
 	rec := &topov1.Tablet{Alias: proto.String("a-1"), Host: proto.String("h"), MysqlPort: proto.Uint32(101)}
 	return evidence.Build(evidence.Input{
 		Observer: "c1", Shard: &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(3), Primary: proto.String("a-1")},
@@ -68,7 +68,7 @@ func build(st *tabletv1.FullStatus, at time.Time) *evidence.World {
 	}, at)
 }
 
-// TestEveryFieldIsAFact: each field of a status makes exactly one fact known, and hiding it makes that one unknown.
+// TestEveryFieldIsAFact checks that each status field maps to exactly one fact, which becomes unknown when the field is hidden.
 func TestEveryFieldIsAFact(t *testing.T) {
 	whole := &tabletv1.FullStatus{}
 	fill(whole.ProtoReflect())
@@ -79,16 +79,16 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		presence.Hide(hidden, p)
 		lost := all - facts(hidden)
 		switch {
-		case p.String() == "15" || p.String() == "5.1": // the reasons; a list without names is known to be empty
-		case p.String() == "24" || strings.HasPrefix(p.String(), "25"): // closed and streams are asked for by workflows that move rows; no analysis looks at them
+		case p.String() == "15" || p.String() == "5.1": // the unknowns map; an empty name list is still known
+		case p.String() == "24" || strings.HasPrefix(p.String(), "25"): // closed and streams are used only by migrations
 		case lost == 0:
-			t.Errorf("field %s makes no fact", p)
+			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:
 			leaves++
 		}
 	}
 	if leaves < all {
-		t.Errorf("%d facts, but only %d fields of their own", all, leaves)
+		t.Errorf("%d facts, but only %d fields map to exactly one", all, leaves)
 	}
 	for _, st := range []*tabletv1.FullStatus{nil, {}} {
 		if n := facts(st); n != 0 {
@@ -102,11 +102,11 @@ func TestAges(t *testing.T) {
 	tests := []struct {
 		after                time.Duration
 		status, contact, rec bool
-		standing             evidence.Standing
+		reachability         evidence.Reachability
 	}{
-		{0, true, true, true, evidence.Answers},
-		{evidence.Quiet, true, true, true, evidence.Answers},
-		{evidence.Quiet + 1, true, true, true, evidence.Silent},
+		{0, true, true, true, evidence.Reachable},
+		{evidence.AgentSilenceTimeout, true, true, true, evidence.Reachable},
+		{evidence.AgentSilenceTimeout + 1, true, true, true, evidence.Silent},
 		{evidence.MaxAge + 1, false, true, true, evidence.Silent},
 		{evidence.RecordsMaxAge + 1, false, true, false, evidence.Silent},
 	}
@@ -114,14 +114,14 @@ func TestAges(t *testing.T) {
 		w := build(st, now.Add(tt.after))
 		tab := w.Tablets[0]
 		c, ok := tab.Own.Agent.Get()
-		if tab.Status.Term.IsKnown() != tt.status || ok != tt.contact || c.Standing != tt.standing || w.Primary.IsKnown() != tt.rec ||
+		if tab.Status.Term.IsKnown() != tt.status || ok != tt.contact || c.Reachability != tt.reachability || w.Primary.IsKnown() != tt.rec ||
 			w.Listed.IsKnown() != tt.rec || tab.Host.IsKnown() != tt.rec {
 			t.Errorf("after %s: status %v, agent %v, primary %v", tt.after, tab.Status.Term, tab.Own.Agent, w.Primary)
 		}
 	}
 }
 
-// TestOwnPause: a control node that stood still takes nobody for silent because of that.
+// TestOwnPause checks that a control node does not mark agents as silent because it was paused itself.
 func TestOwnPause(t *testing.T) {
 	rec := &topov1.Tablet{Alias: proto.String("a-1")}
 	later := now.Add(20 * time.Second)
@@ -132,14 +132,14 @@ func TestOwnPause(t *testing.T) {
 	if c := evidence.Build(in, later).Tablets[0].Own.Agent; c.IsKnown() {
 		t.Errorf("just resumed: %v", c)
 	}
-	// What came just before it stood still is as old as that lasted, whatever the clock says.
-	moment := in
-	moment.RecordsAt, moment.Reports = later.Add(-1), map[string]evidence.Observation{"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: later.Add(-1)}}
-	if w := evidence.Build(moment, later.Add(1)); w.Primary.IsKnown() || w.Tablets[0].Status.Term.IsKnown() {
-		t.Errorf("from before it stood still: primary %v, term %v", w.Primary, w.Tablets[0].Status.Term)
+	// Data received just before the pause is stale, regardless of its timestamp.
+	justBefore := in
+	justBefore.RecordsAt, justBefore.Reports = later.Add(-1), map[string]evidence.Observation{"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: later.Add(-1)}}
+	if w := evidence.Build(justBefore, later.Add(1)); w.Primary.IsKnown() || w.Tablets[0].Status.Term.IsKnown() {
+		t.Errorf("facts from before the pause are still known: primary %v, term %v", w.Primary, w.Tablets[0].Status.Term)
 	}
-	c, _ := evidence.Build(in, later.Add(evidence.Quiet+1)).Tablets[0].Own.Agent.Get()
-	if c.Standing != evidence.Silent || !c.Since.Equal(later) {
+	c, _ := evidence.Build(in, later.Add(evidence.AgentSilenceTimeout+1)).Tablets[0].Own.Agent.Get()
+	if c.Reachability != evidence.Silent || !c.Since.Equal(later) {
 		t.Errorf("resumed for a while: %v", c)
 	}
 }
@@ -151,17 +151,17 @@ func TestBrokenStream(t *testing.T) {
 			"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: now, Unreachable: "gone", Refused: refused, Since: now, TriedAt: now},
 		}}
 		tab := evidence.Build(in, now).Tablets[0]
-		want := map[bool]evidence.Standing{true: evidence.Refused, false: evidence.Silent}[refused]
-		if c, _ := tab.Own.Agent.Get(); c.Standing != want {
+		want := map[bool]evidence.Reachability{true: evidence.Refused, false: evidence.Silent}[refused]
+		if c, _ := tab.Own.Agent.Get(); c.Reachability != want {
 			t.Errorf("refused %v: %v", refused, c)
 		}
 		if reason, why, unknown := tab.Status.Term.Why(); !unknown || reason != fact.Unreachable || why != "gone" {
-			t.Errorf("what came over a broken stream is believed: %v", tab.Status.Term)
+			t.Errorf("status from a broken stream is still known: %v", tab.Status.Term)
 		}
 	}
 }
 
-func TestReasonsOfTheAgent(t *testing.T) {
+func TestAgentReasonsForUnknownFields(t *testing.T) {
 	st := &tabletv1.FullStatus{Unknowns: map[string]string{"server": "it hangs", "replication.received": "nothing yet"}}
 	s := build(st, now).Tablets[0].Status
 	for name, f := range map[string]fact.Fact[string]{"it hangs": s.Server.Executed, "nothing yet": s.Replication.Received} {
@@ -174,7 +174,7 @@ func TestReasonsOfTheAgent(t *testing.T) {
 	}
 }
 
-// TestEnums: a zero, and a number that this release does not know, say nothing.
+// TestEnums checks that the zero value and undefined enum values are unknown.
 func TestEnums(t *testing.T) {
 	for n, want := range map[int32]bool{0: false, 1: true, 4711: false} {
 		st := &tabletv1.FullStatus{OwnType: topov1.TabletType(n).Enum()}
@@ -186,8 +186,8 @@ func TestEnums(t *testing.T) {
 
 func TestPeersAreObservers(t *testing.T) {
 	rec := func(alias string) *topov1.Tablet { return &topov1.Tablet{Alias: &alias} }
-	for c, want := range map[tabletv1.Contact]evidence.Standing{
-		tabletv1.Contact_CONTACT_ANSWERS: evidence.Answers, tabletv1.Contact_CONTACT_REFUSED: evidence.Refused, tabletv1.Contact_CONTACT_SILENT: evidence.Silent,
+	for c, want := range map[tabletv1.Contact]evidence.Reachability{
+		tabletv1.Contact_CONTACT_ANSWERS: evidence.Reachable, tabletv1.Contact_CONTACT_REFUSED: evidence.Refused, tabletv1.Contact_CONTACT_SILENT: evidence.Silent,
 	} {
 		st := &tabletv1.FullStatus{Peers: &tabletv1.Peers{List: []*tabletv1.Peer{
 			{Alias: proto.String("a-1"), Agent: c.Enum(), AgentSince: durationpb.New(time.Second)}, {Alias: proto.String("a-9")}, {Alias: proto.String("a-2")}, {},
@@ -200,16 +200,16 @@ func TestPeersAreObservers(t *testing.T) {
 		if len(views) != 1 || views[0].Observer != "a-2" || views[0].Server.IsKnown() {
 			t.Fatalf("views %+v", views)
 		}
-		if got, ok := views[0].Agent.Get(); !ok || got.Standing != want || !got.Since.Equal(now.Add(-time.Second)) {
+		if got, ok := views[0].Agent.Get(); !ok || got.Reachability != want || !got.Since.Equal(now.Add(-time.Second)) {
 			t.Errorf("%v: %v", c, got)
 		}
 		if v := w.Tablet("a-2").Others; len(v) != 1 || v[0].Observer != "a-1" || v[0].Agent.IsKnown() {
-			t.Errorf("an agent that says nothing sees unknown things, and its word about itself is no view: %+v", v)
+			t.Errorf("want one unknown view from the silent peer and none from the tablet itself, got %+v", v)
 		}
 	}
 }
 
-func TestSight(t *testing.T) {
+func TestReceiverConnectionState(t *testing.T) {
 	rep := func(change func(*tabletv1.ReplicationStatus)) *tabletv1.ReplicationStatus {
 		r := &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""), SilentFor: durationpb.New(0)}
 		change(r)
@@ -217,20 +217,20 @@ func TestSight(t *testing.T) {
 	}
 	long, ago := durationpb.New(2*time.Second), func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(now.Add(-d)) }
 	tests := []struct {
-		name                string
-		rep                 *tabletv1.ReplicationStatus
-		sees, lost, refused fact.Truth
+		name                     string
+		rep                      *tabletv1.ReplicationStatus
+		receiving, lost, refused fact.Truth
 	}{
-		{"well", rep(func(*tabletv1.ReplicationStatus) {}), fact.True, fact.False, fact.False},
-		{"nothing comes", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor = long }), fact.Unknown, fact.True, fact.False},
-		{"nothing comes, heartbeats old", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = long, ago(9*time.Second) }), fact.False, fact.True, fact.False},
+		{"healthy", rep(func(*tabletv1.ReplicationStatus) {}), fact.True, fact.False, fact.False},
+		{"idle", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor = long }), fact.Unknown, fact.True, fact.False},
+		{"idle, old heartbeat", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = long, ago(9*time.Second) }), fact.False, fact.True, fact.False},
 		{"older agent, fresh heartbeat", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = nil, ago(time.Second) }), fact.True, fact.Unknown, fact.False},
 		{"older agent, busy", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = nil, ago(9*time.Second) }), fact.Unknown, fact.Unknown, fact.False},
 		{"connecting, no error yet", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = proto.String("Connecting") }), fact.False, fact.True, fact.False},
 		{"connecting, refused", rep(func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String("(111)")
 		}), fact.False, fact.True, fact.True},
-		{"connecting, turned away", rep(func(r *tabletv1.ReplicationStatus) {
+		{"connecting, access denied", rep(func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno = proto.String("Connecting"), proto.Uint32(1045)
 		}), fact.False, fact.False, fact.False},
 		{"connecting, error unknown", rep(func(r *tabletv1.ReplicationStatus) {
@@ -244,8 +244,8 @@ func TestSight(t *testing.T) {
 	}
 	for _, tt := range tests {
 		tab := build(&tabletv1.FullStatus{TakenAt: timestamppb.New(now), Replication: tt.rep}, now).Tablets[0]
-		if tab.Sees() != tt.sees || tab.Lost() != tt.lost || tab.Refused() != tt.refused {
-			t.Errorf("%s: sees %v, lost %v, refused %v", tt.name, tab.Sees(), tab.Lost(), tab.Refused())
+		if tab.Receiving() != tt.receiving || tab.LostSource() != tt.lost || tab.SourceRefused() != tt.refused {
+			t.Errorf("%s: receiving %v, lost %v, refused %v", tt.name, tab.Receiving(), tab.LostSource(), tab.SourceRefused())
 		}
 	}
 }
@@ -254,61 +254,61 @@ func TestErrant(t *testing.T) {
 	const p, r = "00000000-0000-0000-0000-000000000001", "00000000-0000-0000-0000-000000000002"
 	tests := []struct {
 		flavor, primary, replica string
-		reign                    uint64
+		term                     uint64
 		want                     string
 		unknown                  bool
-		state                    string // of the primary's binlog; empty is not reported
-		followed                 uint64 // the last reign on the replica; 0 is not reported
-		begun                    string // the state of the replica's binlog; empty is not reported
+		state                    string // the primary's binlog state; empty if not reported
+		replicaTerm              uint64 // last term applied on the replica; 0 if not reported
+		replicaState             string // the replica's binlog state; empty if not reported
 	}{
-		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-8", reign: 3},
-		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-12", reign: 3}, // its report is newer
-		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-9," + r + ":1-2", reign: 3, want: r + ":1-2"},
-		{flavor: "mysql", primary: p + ":1-9," + r + ":1-2", replica: p + ":1-9," + r + ":1-2", reign: 3},
-		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-9," + r + ":1-2", reign: 2, unknown: true},
-		{flavor: "mysql", primary: "rubbish", replica: p + ":1-9", reign: 3, unknown: true},
-		{flavor: "", primary: p + ":1-9", replica: p + ":1-9", reign: 3, unknown: true},
-		{flavor: "mariadb", primary: "0-1-9", replica: "0-1-12", reign: 3},
-		{flavor: "mariadb", primary: "0-1-9", replica: "0-2-10", reign: 3, want: "0-2-10"},
-		{flavor: "mariadb", primary: "0-1-9", replica: "0-2-9", reign: 3, want: "0-2-9"},
-		// A former primary, after whose last transactions the present one has written more.
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-11", reign: 3, unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-11", reign: 3, state: "0-2-9,0-1-20", want: "0-2-10..11"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "0-2-9,0-1-20"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "0-3-9,0-1-20", unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "0-3-9,0-1-20", followed: 2, unknown: true},
-		// One that never reigned, and whose transaction came after the first one of the reign.
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "0-3-9,0-1-20", followed: 3, want: "0-2-9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "0-2-9,0-1-20", followed: 3},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", reign: 3, state: "rubbish", unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-9", reign: 3}, // the primary's own, which it has without being asked
-		// A replica that has gone on to replicate after a transaction of its own.
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", reign: 3, state: "0-1-20", followed: 3, begun: "0-2-9,0-1-19", want: "0-2-9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-25", reign: 3, state: "0-1-20", followed: 3, begun: "0-2-9,0-1-25", want: "0-2-9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", reign: 3, state: "0-2-7,0-1-20", begun: "0-2-9,0-1-19", want: "0-2-8..9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", reign: 3, state: "0-2-9,0-1-20", followed: 3, begun: "0-2-9,0-1-19"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", reign: 3, state: "0-1-20", begun: "0-2-9,0-1-19", unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", reign: 3, begun: "0-2-9,0-1-19"}, // an older agent's report has no state
+		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-8", term: 3},
+		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-12", term: 3}, // the replica's report is newer
+		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-9," + r + ":1-2", term: 3, want: r + ":1-2"},
+		{flavor: "mysql", primary: p + ":1-9," + r + ":1-2", replica: p + ":1-9," + r + ":1-2", term: 3},
+		{flavor: "mysql", primary: p + ":1-9", replica: p + ":1-9," + r + ":1-2", term: 2, unknown: true},
+		{flavor: "mysql", primary: "rubbish", replica: p + ":1-9", term: 3, unknown: true},
+		{flavor: "", primary: p + ":1-9", replica: p + ":1-9", term: 3, unknown: true},
+		{flavor: "mariadb", primary: "0-1-9", replica: "0-1-12", term: 3},
+		{flavor: "mariadb", primary: "0-1-9", replica: "0-2-10", term: 3, want: "0-2-10"},
+		{flavor: "mariadb", primary: "0-1-9", replica: "0-2-9", term: 3, want: "0-2-9"},
+		// A former primary whose sequence numbers the current primary has passed.
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-11", term: 3, unknown: true},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-11", term: 3, state: "0-2-9,0-1-20", want: "0-2-10..11"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-2-9,0-1-20"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", unknown: true},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 2, unknown: true},
+		// A tablet that was never primary and wrote a transaction after the current term started.
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 3, want: "0-2-9"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-2-9,0-1-20", replicaTerm: 3},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "rubbish", unknown: true},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-9", term: 3}, // originated on the primary
+		// A replica that continued to replicate after an errant transaction.
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-19", want: "0-2-9"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-25", term: 3, state: "0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-25", want: "0-2-9"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-7,0-1-20", replicaState: "0-2-9,0-1-19", want: "0-2-8..9"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-9,0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-19"},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20", replicaState: "0-2-9,0-1-19", unknown: true},
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, replicaState: "0-2-9,0-1-19"}, // an older agent's report has no state
 	}
 	for _, tt := range tests {
-		tablet := func(id uint32, uuid, executed string, reign uint64) *evidence.Tablet {
+		tablet := func(id uint32, uuid, executed string, term uint64) *evidence.Tablet {
 			st := &tabletv1.FullStatus{Server: &tabletv1.ServerStatus{
 				Flavor: &tt.flavor, Executed: &executed, ServerId: &id, ServerUuid: &uuid,
 			}}
 			if tt.state != "" {
 				st.Server.BinlogState = &tt.state
 			}
-			if id == 2 && tt.begun != "" {
-				st.Server.BinlogState = &tt.begun
+			if id == 2 && tt.replicaState != "" {
+				st.Server.BinlogState = &tt.replicaState
 			} else if id == 2 {
 				st.Server.BinlogState = nil
 			}
-			if reign > 0 {
-				st.ReignTerm = &reign
+			if term > 0 {
+				st.ReignTerm = &term
 			}
 			return build(st, now).Tablets[0]
 		}
-		got := tablet(2, r, tt.replica, tt.followed).Errant(tablet(1, p, tt.primary, tt.reign), fact.Known(uint64(3), now, "topology"))
+		got := tablet(2, r, tt.replica, tt.replicaTerm).Errant(tablet(1, p, tt.primary, tt.term), fact.Known(uint64(3), now, "topology"))
 		if text, ok := got.Get(); ok == tt.unknown || text != tt.want {
 			t.Errorf("%s %s against %s (%s): %v", tt.flavor, tt.replica, tt.primary, tt.state, got)
 		}
@@ -332,6 +332,6 @@ func TestVersion(t *testing.T) {
 		}
 	}
 	if !strings.Contains(build(st("5.6.51", "mysql"), now).Tablets[0].Version().String(), "oldest") {
-		t.Error("why a version is not supported is not said")
+		t.Error("missing reason for the unsupported version")
 	}
 }

@@ -1,6 +1,6 @@
-// Package fleet keeps an eye on all tablets: a view of every keyspace by watches, and a status stream to each agent.
+// Package discovery collects topology records and tablet status for the control node.
 //
-// It only observes. What comes in is kept in memory; nothing is written to the topology, and nothing is concluded.
+// A Fleet keeps a continuously updated in-memory view: it watches every keyspace and streams status from every agent. A Refresher reads one shard directly from the topology and the agents, for workflows that must not act on cached data. The package never writes to the topology.
 package fleet
 
 import (
@@ -31,25 +31,25 @@ import (
 )
 
 const (
-	// maxReport bounds one message of an agent: a full status with the largest GTID set that is parsed fits.
-	maxReport = 16 << 20
-	// silence is how long a stream may send nothing before it is given up: agents send at least each 500 ms.
-	silence = 5 * time.Second
-	// firstPause and lastPause bound the wait before an agent is called again.
-	firstPause = 200 * time.Millisecond
-	lastPause  = 5 * time.Second
-	// askTime bounds a question: a server that takes longer to answer is told of by the stream.
-	askTime = 500 * time.Millisecond
+	// maxStatusBytes limits the size of an agent message. It fits a full status with the largest GTID set that the parser accepts.
+	maxStatusBytes = 16 << 20
+	// streamIdleTimeout is how long a status stream may be idle before it is closed. Agents report at least every 500 ms.
+	streamIdleTimeout = 5 * time.Second
+	// minRetryDelay and maxRetryDelay bound the backoff before reconnecting to an agent.
+	minRetryDelay = 200 * time.Millisecond
+	maxRetryDelay = 5 * time.Second
+	// pollTimeout limits a status poll. The status of a slower server arrives through the stream.
+	pollTimeout = 500 * time.Millisecond
 )
 
-// Dialer makes clients of agents; they share one HTTP/2 transport. Make it with NewDialer.
+// Dialer creates agent clients that share an HTTP/2 transport. Use NewDialer to create one.
 type Dialer struct {
 	http *http.Client
-	// bulk has connections of its own, so that no report waits behind rows.
+	// bulk uses separate connections so that row data does not delay status reports.
 	bulk *http.Client
 }
 
-// NewDialer makes a dialer. Close its idle connections by Close.
+// NewDialer creates a Dialer. Call Close to release its idle connections.
 func NewDialer() *Dialer { return &Dialer{http: newClient(), bulk: newClient()} }
 
 func newClient() *http.Client {
@@ -58,27 +58,27 @@ func newClient() *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		Protocols:   protocols,
 		DialContext: (&net.Dialer{Timeout: 2 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-		// A peer that went without a word is noticed by a ping that it does not answer.
+		// Pings detect a peer that disappeared without closing the connection.
 		HTTP2:           &http.HTTP2Config{SendPingTimeout: 3 * time.Second, PingTimeout: 3 * time.Second},
 		IdleConnTimeout: time.Minute,
 	}}
 }
 
-// Agent returns the client of a tablet's agent; it connects at the first call.
+// Agent returns a client for a tablet's agent. The client connects on first use.
 func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
-	// Reports are small and many: packing them would cost both sides more than it saves the network.
-	return tabletv1connect.NewTabletServiceClient(d.http, url(t), connect.WithReadMaxBytes(maxReport), connect.WithAcceptCompression("gzip", nil, nil))
+	// Reports are small and frequent, so compression would cost more CPU than it saves bandwidth.
+	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes), connect.WithAcceptCompression("gzip", nil, nil))
 }
 
-// Changes returns the client of the change feeds of a tablet's agent.
+// Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
-	return changev1connect.NewChangeServiceClient(d.bulk, url(t), connect.WithReadMaxBytes(maxChanges), connect.WithAcceptCompression("gzip", nil, nil))
+	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes), connect.WithAcceptCompression("gzip", nil, nil))
 }
 
-// maxChanges bounds a response of a change feed, in bytes: a row of the largest max_allowed_packet, 1 GiB, before and after an update.
-const maxChanges = math.MaxInt32
+// maxChangeBytes limits the size of a change feed response. It fits the before and after images of a 1 GiB row, the largest max_allowed_packet.
+const maxChangeBytes = math.MaxInt32
 
-func url(t *topov1.Tablet) string {
+func agentURL(t *topov1.Tablet) string {
 	return "http://" + net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetAgentPort()), 10))
 }
 
@@ -88,68 +88,67 @@ func (d *Dialer) Close() {
 	d.bulk.CloseIdleConnections()
 }
 
-// Agents reaches the agent of a tablet.
-type Agents interface {
+// AgentDialer returns clients for tablet agents.
+type AgentDialer interface {
 	Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
 }
 
-// Fleet is the newest view of everything. Make it with New, start it with Run; the rest may be called at any time.
+// Fleet caches the latest records and status of all tablets. Create it with NewFleet and start it with Run. The other methods may be called at any time.
 type Fleet struct {
 	topo   *topo.Topo
-	agents Agents
+	agents AgentDialer
 	log    *slog.Logger
-	// Notify, if set before Run, is called after a keyspace's records have changed (with an empty shard), and after something was
-	// heard of a shard that may matter at once. It must return soon.
+	// Notify, if set before Run, is called after a keyspace's records change (with an empty shard) and after a significant status change in a shard. It must not block.
 	Notify func(keyspace, shard string)
 
 	mu        sync.Mutex
 	keyspaces map[string]*topo.KeyspaceView
 	reports   map[string]report
-	// listed is closed when the keyspaces are known for the first time.
+	// listed is closed after the keyspace list is first read.
 	listed     chan struct{}
 	listedOnce sync.Once
 }
 
-// report is the newest word of one agent.
+// report is the latest status of one agent.
 type report struct {
 	status      *tabletv1.FullStatus
 	at          time.Time
 	unreachable string
-	// refused, since and triedAt are of the attempts to reach it again.
+	// refused, since and triedAt describe the reconnection attempts.
 	refused        bool
 	since, triedAt time.Time
 }
 
-// New makes a fleet that knows nothing yet.
-func New(t *topo.Topo, agents Agents, log *slog.Logger) *Fleet {
+// NewFleet creates an empty Fleet.
+func NewFleet(t *topo.Topo, agents AgentDialer, log *slog.Logger) *Fleet {
 	return &Fleet{
 		topo: t, agents: agents, log: log,
 		keyspaces: make(map[string]*topo.KeyspaceView), reports: make(map[string]report), listed: make(chan struct{}),
 	}
 }
 
-// Run watches until ctx ends.
+// Run watches the topology and the agents until ctx is done.
 func (f *Fleet) Run(ctx context.Context) {
 	var watchers tasks
-	defer watchers.end()
+	defer watchers.stopAll()
 	for names := range f.topo.WatchKeyspaces(ctx) {
 		watchers.stopOthers(func(name string) bool { return slices.Contains(names, name) })
 		for _, name := range names {
-			if !watchers.going(name) {
-				watchers.begin(ctx, name, func(ctx context.Context) { f.watchKeyspace(ctx, name) })
+			if !watchers.running(name) {
+				watchers.start(ctx, name, func(ctx context.Context) { f.watchKeyspace(ctx, name) })
 			}
 		}
 		f.listedOnce.Do(func() { close(f.listed) })
 	}
 }
 
-// Listed is closed when the topology has been read once.
+// Listed returns a channel that is closed after the topology is first read.
 func (f *Fleet) Listed() <-chan struct{} { return f.listed }
 
-// watchKeyspace keeps the view of a keyspace and a stream to each of its tablets.
+// watchKeyspace maintains the view of a keyspace and a status stream to each of its tablets.
 func (f *Fleet) watchKeyspace(ctx context.Context, name string) {
 	var streams tasks
-	followed := make(map[string]*topov1.Tablet)
+	watched := make(map[string]*topov1.Tablet)
 	for view := range f.topo.WatchKeyspace(ctx, name) {
 		f.mu.Lock()
 		f.keyspaces[name] = view
@@ -157,13 +156,13 @@ func (f *Fleet) watchKeyspace(ctx context.Context, name string) {
 		f.notify(name, "")
 		streams.stopOthers(func(alias string) bool { return view.Tablets[alias] != nil })
 		for alias, t := range view.Tablets {
-			if !streams.going(alias) || !sameAgent(t, followed[alias]) {
-				followed[alias] = t
-				streams.begin(ctx, alias, func(ctx context.Context) { f.follow(ctx, t) })
+			if !streams.running(alias) || !sameAgent(t, watched[alias]) {
+				watched[alias] = t
+				streams.start(ctx, alias, func(ctx context.Context) { f.watchAgent(ctx, t) })
 			}
 		}
 	}
-	streams.end()
+	streams.stopAll()
 	f.mu.Lock()
 	delete(f.keyspaces, name)
 	f.mu.Unlock()
@@ -180,85 +179,84 @@ func sameAgent(a, b *topov1.Tablet) bool {
 	return a.GetHost() == b.GetHost() && a.GetAgentPort() == b.GetAgentPort()
 }
 
-// follow keeps the status stream of one agent up.
-func (f *Fleet) follow(ctx context.Context, t *topov1.Tablet) {
+// watchAgent reads an agent's status stream and reconnects with backoff until ctx is done.
+func (f *Fleet) watchAgent(ctx context.Context, t *topov1.Tablet) {
 	defer f.forget(t.GetAlias())
-	pause := firstPause
+	delay := minRetryDelay
 	for ctx.Err() == nil {
-		heard, err := f.listen(ctx, t)
+		received, err := f.readStream(ctx, t)
 		if ctx.Err() != nil {
 			return
 		}
-		f.unreachable(t, err)
-		if heard {
-			pause = firstPause
+		f.markUnreachable(t, err)
+		if received {
+			delay = minRetryDelay
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(pause + rand.N(pause/2)): // not all agents of a cluster at the same moment
+		case <-time.After(delay + rand.N(delay/2)): // jitter spreads out reconnects
 		}
-		pause = min(2*pause, lastPause)
+		delay = min(2*delay, maxRetryDelay)
 	}
 }
 
-// listen reads one stream to its end and says whether anything came.
-func (f *Fleet) listen(ctx context.Context, t *topov1.Tablet) (heard bool, err error) {
+// readStream reads one status stream until it ends and reports whether it received any message.
+func (f *Fleet) readStream(ctx context.Context, t *topov1.Tablet) (received bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	quiet := time.AfterFunc(silence, func() { cancel(fmt.Errorf("it sent nothing for %s", silence)) })
-	defer quiet.Stop()
+	idle := time.AfterFunc(streamIdleTimeout, func() { cancel(fmt.Errorf("the agent sent no status for %s", streamIdleTimeout)) })
+	defer idle.Stop()
 	stream, err := f.agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
 	if err != nil {
-		return false, reason(ctx, err)
+		return false, contextCauseOr(ctx, err)
 	}
 	defer stream.Close()
 	for stream.Receive() {
-		quiet.Reset(silence)
-		heard = true
-		f.hear(t, stream.Msg().GetStatus())
+		idle.Reset(streamIdleTimeout)
+		received = true
+		f.recordStatus(t, stream.Msg().GetStatus())
 	}
 	if err := stream.Err(); err != nil {
-		return heard, reason(ctx, err)
+		return received, contextCauseOr(ctx, err)
 	}
-	return heard, errors.New("it ended its stream")
+	return received, errors.New("the agent closed the status stream")
 }
 
-// hear takes a status as the newest.
-func (f *Fleet) hear(t *topov1.Tablet, status *tabletv1.FullStatus) {
+// recordStatus stores status as the tablet's latest report.
+func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
 	f.mu.Lock()
 	before := f.reports[t.GetAlias()]
 	f.reports[t.GetAlias()] = report{status: status, at: time.Now()}
 	f.mu.Unlock()
-	if before.unreachable != "" || evidence.Stirred(before.status, status) {
+	if before.unreachable != "" || evidence.SignificantChange(before.status, status) {
 		f.notify(t.GetKeyspace(), t.GetShard())
 	}
 }
 
-// Ask has an agent say now how its server is, instead of when it does so by itself, and returns when it has, or has had askTime. It
-// changes nothing if the stream of that agent is down, or has brought a newer status meanwhile.
-func (f *Fleet) Ask(ctx context.Context, t *topov1.Tablet) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// Poll fetches an agent's status without waiting for its next report. It blocks for at most pollTimeout. The result is discarded if the agent's stream is down or has delivered a newer status.
+func (f *Fleet) Poll(ctx context.Context, t *topov1.Tablet) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	answer, err := f.agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	resp, err := f.agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
-		return // its stream says how it is
+		return // the stream reports reachability
 	}
 	f.mu.Lock()
 	last := f.reports[t.GetAlias()]
 	f.mu.Unlock()
-	if last.status != nil && last.unreachable == "" && answer.Msg.GetStatus().GetTakenAt().AsTime().After(last.status.GetTakenAt().AsTime()) {
-		f.hear(t, answer.Msg.GetStatus())
+	if last.status != nil && last.unreachable == "" && resp.Msg.GetStatus().GetTakenAt().AsTime().After(last.status.GetTakenAt().AsTime()) {
+		f.recordStatus(t, resp.Msg.GetStatus())
 	}
 }
 
-func reason(ctx context.Context, err error) error {
+func contextCauseOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
 	return err
 }
 
-func (f *Fleet) unreachable(t *topov1.Tablet, err error) {
+func (f *Fleet) markUnreachable(t *topov1.Tablet, err error) {
 	now, refused := time.Now(), errors.Is(err, syscall.ECONNREFUSED)
 	f.mu.Lock()
 	r := f.reports[t.GetAlias()]
@@ -271,7 +269,7 @@ func (f *Fleet) unreachable(t *topov1.Tablet, err error) {
 	f.reports[t.GetAlias()] = r
 	f.mu.Unlock()
 	if first {
-		f.log.Warn("agent cannot be heard", "tablet", t.GetAlias(), "error", err)
+		f.log.Warn("agent is unreachable", "tablet", t.GetAlias(), "error", err)
 	}
 	if changed {
 		f.notify(t.GetKeyspace(), t.GetShard())
@@ -284,14 +282,14 @@ func (f *Fleet) forget(alias string) {
 	delete(f.reports, alias)
 }
 
-// Keyspaces returns the views of all keyspaces by name. The map is the caller's, the views are shared.
+// Keyspaces returns the views of all keyspaces by name. The caller owns the map, but the views are shared.
 func (f *Fleet) Keyspaces() map[string]*topo.KeyspaceView {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.keyspaces)
 }
 
-// Shard observes the tablets of KEYSPACE/SHARD; none if there is no such shard.
+// Shard returns an observation for each tablet of KEYSPACE/SHARD, or nil if the shard does not exist.
 func (f *Fleet) Shard(path string) (out []evidence.Observation) {
 	keyspace, shard, _ := strings.Cut(path, "/")
 	if view := f.Keyspaces()[keyspace]; view != nil {
@@ -304,7 +302,7 @@ func (f *Fleet) Shard(path string) (out []evidence.Observation) {
 	return out
 }
 
-// Observe puts the newest report beside a tablet's record.
+// Observe combines a tablet record with the latest report from its agent.
 func (f *Fleet) Observe(t *topov1.Tablet) evidence.Observation {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// eventually waits for a condition of what the fleet sees.
+// eventually waits until ok returns true.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
@@ -33,12 +33,12 @@ func eventually(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-func TestFleetSeesAndForgets(t *testing.T) {
+func TestFleetTracksTablets(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	store := mem.New()
 	defer store.Close()
@@ -47,10 +47,10 @@ func TestFleetSeesAndForgets(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := orchtest.New(t, tp, "shop", "0", "zone1-101", "zone1-102")
-	w.Reign("zone1-101", 1)
+	w.SetPrimary("zone1-101", 1)
 	dialer := fleet.NewDialer()
 	defer dialer.Close()
-	f := fleet.New(tp, dialer, log)
+	f := fleet.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); f.Run(ctx) }()
@@ -64,26 +64,26 @@ func TestFleetSeesAndForgets(t *testing.T) {
 	}
 	eventually(t, "a report", func() bool { return !observe().Stale(time.Now()) })
 	w.Do("zone1-102", (*orchtest.Server).Kill)
-	eventually(t, "the death of the server", func() bool {
+	eventually(t, "the server to be reported down", func() bool {
 		o := observe()
 		return o.Status.GetServer().Responding != nil && !o.Status.GetServer().GetResponding()
 	})
 	w.Do("zone1-102", (*orchtest.Server).Mute)
-	eventually(t, "the silence of the agent", func() bool { return observe().Unreachable != "" })
-	eventually(t, "that the old report is not believed any more", func() bool { return observe().Stale(time.Now()) })
+	eventually(t, "the agent to be unreachable", func() bool { return observe().Unreachable != "" })
+	eventually(t, "the last report to become stale", func() bool { return observe().Stale(time.Now()) })
 	w.Do("zone1-102", (*orchtest.Server).Unmute)
-	eventually(t, "that the agent is back", func() bool { o := observe(); return o.Unreachable == "" && !o.Stale(time.Now()) })
+	eventually(t, "the agent to reconnect", func() bool { o := observe(); return o.Unreachable == "" && !o.Stale(time.Now()) })
 	gone := observe().Record
 	if err := tp.DeleteTablet(t.Context(), "zone1-102"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "that a deleted tablet is forgotten", func() bool { return f.Observe(gone).Status == nil })
+	eventually(t, "the deleted tablet to be removed", func() bool { return f.Observe(gone).Status == nil })
 	cancel()
 	<-done
 }
 
-// TestKeyspaceMadeAgain: a keyspace that is deleted and made again is seen, though the watch of the first ends late.
-func TestKeyspaceMadeAgain(t *testing.T) {
+// TestKeyspaceRecreated checks that a deleted and recreated keyspace is visible even if the first watch exits late.
+func TestKeyspaceRecreated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.NewTextHandler(io.Discard, nil))
 		store := mem.New()
@@ -96,11 +96,11 @@ func TestKeyspaceMadeAgain(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		f := fleet.New(tp, nil, log)
+		f := fleet.NewFleet(tp, nil, log)
 		late := make(chan struct{})
-		var told atomic.Int32
+		var notified atomic.Int32
 		f.Notify = func(string, string) {
-			if told.Add(1) == 1 {
+			if notified.Add(1) == 1 {
 				<-late
 			}
 		}
@@ -122,8 +122,8 @@ func TestKeyspaceMadeAgain(t *testing.T) {
 	})
 }
 
-// one is a fleet that listens to a shard of one tablet until the test ends.
-func one(t *testing.T) (*orchtest.World, *fleet.Fleet, *topov1.Tablet) {
+// singleTabletFleet starts a fleet that watches a shard with one tablet until the test ends.
+func singleTabletFleet(t *testing.T) (*orchtest.Model, *fleet.Fleet, *topov1.Tablet) {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	store := mem.New()
@@ -135,7 +135,7 @@ func one(t *testing.T) (*orchtest.World, *fleet.Fleet, *topov1.Tablet) {
 	w := orchtest.New(t, tp, "shop", "0", "zone1-101")
 	dialer := fleet.NewDialer()
 	t.Cleanup(dialer.Close)
-	f := fleet.New(tp, dialer, log)
+	f := fleet.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); f.Run(ctx) }()
@@ -148,37 +148,37 @@ func one(t *testing.T) (*orchtest.World, *fleet.Fleet, *topov1.Tablet) {
 	return w, f, rec
 }
 
-// TestAsk: an agent that is asked is heard at once, but not one whose stream is down.
-func TestAsk(t *testing.T) {
-	w, f, rec := one(t)
-	f.Ask(t.Context(), rec)
+// TestPoll checks that Poll updates the status immediately, unless the agent's stream is down.
+func TestPoll(t *testing.T) {
+	w, f, rec := singleTabletFleet(t)
+	f.Poll(t.Context(), rec)
 	eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
 	before := f.Observe(rec).Status.GetTakenAt().AsTime()
-	f.Ask(t.Context(), rec)
+	f.Poll(t.Context(), rec)
 	if now := f.Observe(rec).Status.GetTakenAt().AsTime(); !now.After(before) {
-		t.Errorf("an agent that was asked has said nothing newer than at %s: %s", before, now)
+		t.Errorf("status after Poll is not newer than %s: %s", before, now)
 	}
 	w.Do("zone1-101", (*orchtest.Server).Mute)
-	eventually(t, "that it says nothing", func() bool { return f.Observe(rec).Unreachable != "" })
-	f.Ask(t.Context(), rec)
+	eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
+	f.Poll(t.Context(), rec)
 	if f.Observe(rec).Unreachable == "" {
-		t.Error("an agent that does not answer is well")
+		t.Error("Poll marked an unresponsive agent as reachable")
 	}
 }
 
-// TestRefused: a host that answers that nobody listens is told from one that says nothing: the first is evidence of a death.
+// TestRefused checks that a refused connection is distinguished from silence. Only a refusal is evidence that the process is dead.
 func TestRefused(t *testing.T) {
-	w, f, rec := one(t)
+	w, f, rec := singleTabletFleet(t)
 	eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
 	w.Do("zone1-101", (*orchtest.Server).Mute)
-	eventually(t, "that it says nothing", func() bool { return f.Observe(rec).Unreachable != "" })
+	eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
 	since := f.Observe(rec).Since
 	if o := f.Observe(rec); o.Refused || o.TriedAt.IsZero() || since.IsZero() {
-		t.Errorf("an agent that ends its streams is no dead one: %+v", o)
+		t.Errorf("want unreachable but not refused after the agent closed its streams, got %+v", o)
 	}
 	w.Do("zone1-101", (*orchtest.Server).Close)
-	eventually(t, "that nobody listens", func() bool { return f.Observe(rec).Refused })
+	eventually(t, "the connection to be refused", func() bool { return f.Observe(rec).Refused })
 	if o := f.Observe(rec); !o.Since.Equal(since) || !o.TriedAt.After(since) {
-		t.Errorf("it was lost at %s: %+v", since, o)
+		t.Errorf("want unreachable since %s, got %+v", since, o)
 	}
 }

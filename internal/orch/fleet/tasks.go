@@ -5,68 +5,67 @@ import (
 	"sync"
 )
 
-// tasks is work by name, of which one of a name is done at a time: what begins anew waits until the former has ended, so that nothing that
-// the former does at its end undoes what the new one did. It belongs to one goroutine; the zero value is ready.
+// tasks runs named goroutines, at most one per name. A new task waits for its predecessor to return, so that the predecessor's cleanup cannot undo its work. The type is not safe for concurrent use. The zero value is ready to use.
 type tasks struct {
-	wg sync.WaitGroup
-	of map[string]*task
+	wg     sync.WaitGroup
+	byName map[string]*task
 }
 
-// task is the newest work of a name.
+// task is the most recently started goroutine for a name.
 type task struct {
 	stop    context.CancelFunc
 	stopped bool
 	done    chan struct{}
 }
 
-// begin stops the name's work, and has the new one begin when that has ended.
-func (t *tasks) begin(ctx context.Context, name string, work func(context.Context)) {
+// start cancels the current task with the given name and runs work after that task returns.
+func (t *tasks) start(ctx context.Context, name string, work func(context.Context)) {
 	t.stop(name)
-	former := t.of[name]
+	prev := t.byName[name]
 	ctx, stop := context.WithCancel(ctx)
 	next := &task{stop: stop, done: make(chan struct{})}
-	if t.of == nil {
-		t.of = map[string]*task{}
+	if t.byName == nil {
+		t.byName = map[string]*task{}
 	}
-	t.of[name] = next
+	t.byName[name] = next
 	t.wg.Go(func() {
 		defer close(next.done)
 		defer stop()
-		if former != nil {
-			<-former.done
+		if prev != nil {
+			<-prev.done
 		}
 		work(ctx)
 	})
 }
 
-// going says whether the name's work was begun and not stopped.
-func (t *tasks) going(name string) bool { return t.of[name] != nil && !t.of[name].stopped }
+// running reports whether the named task was started and has not been stopped.
+func (t *tasks) running(name string) bool { return t.byName[name] != nil && !t.byName[name].stopped }
 
-// stop tells the name's work to end, and returns at once.
+// stop cancels the named task without waiting for it.
 func (t *tasks) stop(name string) {
-	if now := t.of[name]; now != nil {
-		now.stopped = true
-		now.stop()
+	if cur := t.byName[name]; cur != nil {
+		cur.stopped = true
+		cur.stop()
 	}
 }
 
-// stopOthers stops the work of all names that are not to be kept, and forgets what has ended.
+// stopOthers cancels the tasks for which keep returns false, and removes finished tasks.
 func (t *tasks) stopOthers(keep func(name string) bool) {
-	for name, now := range t.of {
+	for name, cur := range t.byName {
 		if !keep(name) {
 			t.stop(name)
 		}
 		select {
-		case <-now.done:
-			delete(t.of, name)
+		case <-cur.done:
+			delete(t.byName, name)
 		default:
 		}
 	}
 }
 
-// end stops all and returns when nothing is done any more.
-func (t *tasks) end() {
-	for name := range t.of {
+// stopAll cancels all tasks and waits for them to return.
+func (t *tasks) stopAll() {
+	for name := range t.byName {
 		t.stop(name)
 	}
 	t.wg.Wait()

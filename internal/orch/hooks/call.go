@@ -22,50 +22,50 @@ import (
 )
 
 const (
-	// exitVeto is the exit status, statusVeto the status of HTTP by which a hook refuses a recovery.
+	// exitVeto and statusVeto are the exit status and the HTTP status with which a hook vetoes a recovery.
 	exitVeto, statusVeto = 3, http.StatusConflict
-	// attempts and firstPause are for posts: after 1, 2 and 4 seconds a fourth time.
-	attempts   = 4
-	firstPause = time.Second
-	// maxAnswer bounds what is read of a program's output or of a service's answer.
-	maxAnswer = 4096
-	// afterKill bounds the wait for the output of a program that was ended: its children may hold it open.
-	afterKill = 500 * time.Millisecond
-	// signatureHeader has the time of the post and its signature: t=SECONDS,v1=HEX, where HEX is HMAC-SHA256 of "SECONDS.BODY".
+	// A failed webhook is retried after 1, 2 and 4 seconds.
+	maxAttempts       = 4
+	initialRetryDelay = time.Second
+	// maxOutputBytes limits how much of a command's output or an HTTP response is read.
+	maxOutputBytes = 4096
+	// outputWaitDelay limits the wait for output after a command has exited. Its children may keep the pipes open.
+	outputWaitDelay = 500 * time.Millisecond
+	// signatureHeader carries the request time and signature as t=SECONDS,v1=HEX, where HEX is the HMAC-SHA256 of "SECONDS.BODY".
 	signatureHeader = "Pelorus-Signature"
 )
 
-// vetoError says that a hook refuses a recovery.
+// vetoError indicates that a hook vetoed a recovery.
 type vetoError struct{ reason string }
 
-func (e *vetoError) Error() string { return "it refuses: " + e.reason }
+func (e *vetoError) Error() string { return "vetoed: " + e.reason }
 
-// finalError is one that another attempt would not cure.
-type finalError struct{ error }
+// permanentError marks an error that must not be retried.
+type permanentError struct{ error }
 
-func (e *finalError) Unwrap() error { return e.error }
+func (e *permanentError) Unwrap() error { return e.error }
 
-// deliver calls a hook; a post that fails is repeated.
+// deliver calls a hook. Webhooks are retried on failure, but commands are not.
 func (c *caller) deliver(ctx context.Context, e Event) error {
-	most := 1
+	limit := 1
 	if c.URL != "" {
-		most = attempts
+		limit = maxAttempts
 	}
-	for n, pause := 1, firstPause; ; n, pause = n+1, 2*pause {
-		err := c.bounded(ctx, e)
-		final, veto := new(finalError), new(vetoError)
-		if err == nil || n == most || errors.As(err, &final) || errors.As(err, &veto) {
+	for n, delay := 1, initialRetryDelay; ; n, delay = n+1, 2*delay {
+		err := c.attemptWithTimeout(ctx, e)
+		permanent, veto := new(permanentError), new(vetoError)
+		if err == nil || n == limit || errors.As(err, &permanent) || errors.As(err, &veto) {
 			return err
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("not tried again: %w", err)
-		case <-time.After(pause):
+			return fmt.Errorf("canceled before retry: %w", err)
+		case <-time.After(delay):
 		}
 	}
 }
 
-func (c *caller) bounded(ctx context.Context, e Event) error {
+func (c *caller) attemptWithTimeout(ctx context.Context, e Event) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	return c.attempt(ctx, e)
@@ -75,7 +75,7 @@ func (c *caller) bounded(ctx context.Context, e Event) error {
 func (c *caller) attempt(ctx context.Context, e Event) error {
 	body, err := json.Marshal(e)
 	if err != nil {
-		return &finalError{fmt.Errorf("encode the event: %w", err)}
+		return &permanentError{fmt.Errorf("encode the event: %w", err)}
 	}
 	if c.URL != "" {
 		return c.post.send(ctx, e, body)
@@ -83,12 +83,11 @@ func (c *caller) attempt(ctx context.Context, e Event) error {
 	return c.execute(ctx, e, body)
 }
 
-// execute runs the program in a process group of its own, which is ended with the time.
+// execute runs the command in its own process group, which is killed when ctx is done.
 func (c *caller) execute(ctx context.Context, e Event, body []byte) error {
-	// While a program is being opened, which is for ever on a file system that hangs, Go stands still in the process that starts it: that is a shell,
-	// which becomes the program.
+	// The Go runtime stalls while exec opens the executable, which never finishes on a hung file system. Start a shell instead and let it exec the command.
 	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", `exec "$@"`, "hook"}, c.Command...)...)
-	// Of this node's own environment, which may hold secrets, only what every program needs.
+	// The node's environment may contain secrets, so pass only the basic variables.
 	for _, name := range []string{"PATH", "HOME", "LANG", "TZ"} {
 		if v, ok := os.LookupEnv(name); ok {
 			cmd.Env = append(cmd.Env, name+"="+v)
@@ -96,39 +95,39 @@ func (c *caller) execute(ctx context.Context, e Event, body []byte) error {
 	}
 	cmd.Env = append(cmd.Env, append(e.environment(), "PELORUS_HOOK="+c.Name)...)
 	cmd.Dir, cmd.Stdin = "/", bytes.NewReader(body)
-	out, errOut := new(head), new(head)
+	out, errOut := new(limitedBuffer), new(limitedBuffer)
 	cmd.Stdout, cmd.Stderr = out, errOut
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = afterKill
+	cmd.WaitDelay = outputWaitDelay
 	err := cmd.Run()
 	exit, exited := errors.AsType[*exec.ExitError](err)
 	switch {
 	case ctx.Err() != nil && err != nil:
-		return fmt.Errorf("%s was ended: %w", c.Command[0], ctx.Err())
+		return fmt.Errorf("%s was killed: %w", c.Command[0], ctx.Err())
 	case exited && exit.ExitCode() == exitVeto:
-		return &vetoError{firstLine(out.String(), errOut.String(), "it gives no reason")}
+		return &vetoError{firstLine(out.String(), errOut.String(), "no reason given")}
 	case exited:
-		return fmt.Errorf("%s: %w: %s", c.Command[0], err, firstLine(errOut.String(), out.String(), "it wrote nothing"))
+		return fmt.Errorf("%s: %w: %s", c.Command[0], err, firstLine(errOut.String(), out.String(), "no output"))
 	case errors.Is(err, exec.ErrWaitDelay):
-		return nil // it ended well, and left a child behind that holds its output
+		return nil // it succeeded, but a child still holds its output open
 	case err != nil:
-		return fmt.Errorf("%s cannot be run: %w", c.Command[0], err)
+		return fmt.Errorf("cannot run %s: %w", c.Command[0], err)
 	}
 	return nil
 }
 
-// head keeps the beginning of what is written to it.
-type head struct{ bytes.Buffer }
+// limitedBuffer keeps the first maxOutputBytes written to it and discards the rest.
+type limitedBuffer struct{ bytes.Buffer }
 
-func (h *head) Write(p []byte) (int, error) {
-	if room := maxAnswer - h.Len(); room > 0 {
+func (h *limitedBuffer) Write(p []byte) (int, error) {
+	if room := maxOutputBytes - h.Len(); room > 0 {
 		h.Buffer.Write(p[:min(room, len(p))])
 	}
 	return len(p), nil
 }
 
-// firstLine is the first line that has something, of several texts.
+// firstLine returns the first nonblank line in texts.
 func firstLine(texts ...string) string {
 	for _, t := range texts {
 		for line := range strings.Lines(t) {
@@ -140,24 +139,24 @@ func firstLine(texts ...string) string {
 	return ""
 }
 
-// poster posts events to one address.
-type poster struct {
+// webhook posts events to one URL.
+type webhook struct {
 	url    string
 	secret []byte
 	http   *http.Client
 }
 
-func newPoster(h Hook) *poster {
-	return &poster{url: h.URL, secret: h.secret, http: &http.Client{
-		// A signed event goes to no other address than the one that is configured.
+func newWebhook(h Hook) *webhook {
+	return &webhook{url: h.URL, secret: h.secret, http: &http.Client{
+		// Never send a signed event to a URL other than the configured one.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
 
-func (p *poster) send(ctx context.Context, e Event, body []byte) error {
+func (p *webhook) send(ctx context.Context, e Event, body []byte) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, p.url, bytes.NewReader(body))
 	if err != nil {
-		return &finalError{err}
+		return &permanentError{err}
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("User-Agent", "pelorus/"+version.Version)
@@ -171,23 +170,23 @@ func (p *poster) send(ctx context.Context, e Event, body []byte) error {
 		return err
 	}
 	defer resp.Body.Close()
-	answer, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	respBody, err := io.ReadAll(io.LimitReader(resp.Body, maxOutputBytes))
 	if err != nil {
-		return fmt.Errorf("read the answer: %w", err)
+		return fmt.Errorf("read the response: %w", err)
 	}
-	failure := fmt.Errorf("it answered %s: %s", resp.Status, firstLine(string(answer), "nothing"))
+	failure := fmt.Errorf("webhook returned %s: %s", resp.Status, firstLine(string(respBody), "empty body"))
 	switch s := resp.StatusCode; {
 	case s >= 200 && s < 300:
 		return nil
 	case s == statusVeto && e.Moment == Before:
-		return &vetoError{firstLine(string(answer), "it gives no reason")}
+		return &vetoError{firstLine(string(respBody), "no reason given")}
 	case s >= 500, s == http.StatusTooManyRequests, s == http.StatusRequestTimeout:
 		return failure
 	}
-	return &finalError{failure}
+	return &permanentError{failure}
 }
 
-// sign is the signature of a body that is sent at a time, so that a receiver can refuse what is old.
+// sign returns the signature header for body. The signature covers the time so that the receiver can reject replays.
 func sign(secret []byte, at time.Time, body []byte) string {
 	seconds := strconv.FormatInt(at.Unix(), 10)
 	mac := hmac.New(sha256.New, secret)

@@ -17,65 +17,65 @@ import (
 	"gopkg.in/yaml.v3"
 )
 
-// Moment is when hooks are called.
+// Moment is a point in the life cycle of a recovery at which hooks are called.
 type Moment string
 
-// The moments.
+// Hook moments.
 const (
-	Detected Moment = "detected" // something was found, or what is thought of it has changed
+	Detected Moment = "detected" // a finding appeared or its status changed
 	Before   Moment = "before"   // a recovery is about to be recorded
-	After    Moment = "after"    // a recovery has been done
-	Failed   Moment = "failed"   // a recovery was taken back, or waits for a person
+	After    Moment = "after"    // a recovery succeeded
+	Failed   Moment = "failed"   // a recovery was rolled back or needs manual intervention
 )
 
 const (
-	// maxHooks bounds the hooks of a node, and with them the programs that run at the same time: one of each, and those of Before.
+	// maxHooks limits the hooks per node. It also limits concurrent commands, because each hook runs one at a time apart from Before calls.
 	maxHooks = 32
-	// maxConfig bounds the file, maxSecret a secret.
-	maxConfig, maxSecret = 256 << 10, 4096
-	// A recovery waits for its Before hooks, while nobody serves the shard perhaps; so they get little time.
-	beforeTimeout, maxBeforeTimeout = time.Second, 3 * time.Second
-	// The others get enough for a slow service, and little enough for the queue behind them.
-	usualTimeout, maxTimeout = 10 * time.Second, time.Minute
+	// Size limits for the configuration file and for a secret.
+	maxConfigBytes, maxSecretBytes = 256 << 10, 4096
+	// Before hooks have short timeouts because the recovery waits for them, possibly while the shard has no primary.
+	defaultBeforeTimeout, maxBeforeTimeout = time.Second, 3 * time.Second
+	// Other hooks get enough time for a slow service without stalling their queue for long.
+	defaultTimeout, maxTimeout = 10 * time.Second, time.Minute
 )
 
-// Hook is one program or address that is told.
+// Hook is a command or webhook that receives events.
 type Hook struct {
-	// Name is unique, for logs and metrics.
+	// Name identifies the hook in logs and metrics. It must be unique.
 	Name string `yaml:"name"`
-	// On lists the moments.
+	// On lists the moments at which the hook is called.
 	On []Moment `yaml:"on"`
-	// Keyspaces limits it to some; all if empty.
+	// Keyspaces restricts the hook to these keyspaces. Empty means all keyspaces.
 	Keyspaces []string `yaml:"keyspaces"`
-	// Command is a program's absolute path and its arguments; no shell reads them. URL is where the event is posted to. One of them.
+	// Command is the absolute path of an executable followed by its arguments, which are not subject to shell expansion. URL is the address to which events are posted. Exactly one of them must be set.
 	Command []string `yaml:"command"`
 	URL     string   `yaml:"url"`
-	// SecretFile holds the key by which posts are signed; none are signed if empty.
+	// SecretFile names the file with the key for signing requests. If it is empty, requests are not signed.
 	SecretFile string `yaml:"secret_file"`
-	// Timeout bounds one attempt: 1 s unless set for hooks of Before (at most 3 s), 10 s for others (at most a minute).
+	// Timeout limits one attempt. The default is 1 s (maximum 3 s) for Before hooks and 10 s (maximum one minute) for others.
 	Timeout time.Duration `yaml:"timeout"`
-	// Veto lets a hook of Before refuse a recovery. It must say so (exit status 3, HTTP status 409): one that fails refuses nothing.
+	// Veto allows a Before hook to block a recovery by returning exit status 3 or HTTP status 409. Any other failure does not block it.
 	Veto bool `yaml:"veto"`
 
 	secret []byte
 }
 
-// Config is all hooks of a control node. The zero value has none.
+// Config lists the hooks of a control node. The zero value has none.
 type Config struct {
 	Hooks []Hook `yaml:"hooks"`
 }
 
-// Load reads the file, its secrets too, and checks all of it.
+// Load reads and validates a hook configuration file and the secrets that it refers to.
 func Load(path string) (Config, error) {
 	var c Config
-	b, err := readSome(path, maxConfig)
+	b, err := readFileLimited(path, maxConfigBytes)
 	if err != nil {
-		return c, errcode.Wrap(errcode.BadConfig, err, "hooks cannot be read")
+		return c, errcode.Wrap(errcode.BadConfig, err, "cannot read the hook configuration")
 	}
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
-		return c, errcode.Wrap(errcode.BadConfig, err, path+" is not a list of hooks")
+		return c, errcode.Wrap(errcode.BadConfig, err, path+" is not a valid hook configuration")
 	}
 	if err := c.complete(); err != nil {
 		return c, errcode.Wrap(errcode.BadConfig, err, path)
@@ -83,15 +83,15 @@ func Load(path string) (Config, error) {
 	return c, nil
 }
 
-func readSome(path string, most int64) ([]byte, error) {
+func readFileLimited(path string, limit int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, most+1))
-	if err == nil && int64(len(b)) > most {
-		err = fmt.Errorf("%s has more than %d bytes", path, most)
+	b, err := io.ReadAll(io.LimitReader(f, limit+1))
+	if err == nil && int64(len(b)) > limit {
+		err = fmt.Errorf("%s has more than %d bytes", path, limit)
 	}
 	return b, err
 }
@@ -99,7 +99,7 @@ func readSome(path string, most int64) ([]byte, error) {
 // complete checks the hooks, fills in their defaults and reads their secrets.
 func (c *Config) complete() error {
 	if len(c.Hooks) > maxHooks {
-		return fmt.Errorf("%d hooks, at most %d are possible", len(c.Hooks), maxHooks)
+		return fmt.Errorf("%d hooks are configured, but the limit is %d", len(c.Hooks), maxHooks)
 	}
 	seen := map[string]bool{}
 	for i := range c.Hooks {
@@ -115,36 +115,36 @@ func (c *Config) complete() error {
 	return nil
 }
 
-// hookName keeps names usable as labels of metrics.
+// hookName matches names that are usable as metric labels.
 var hookName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,47}$`)
 
 func (h *Hook) complete() error {
 	if !hookName.MatchString(h.Name) {
-		return errors.New("a name has up to 48 of a-z, 0-9, hyphen and underscore")
+		return errors.New("the name must have 1 to 48 characters from a-z, 0-9, hyphen and underscore")
 	}
 	if len(h.On) == 0 {
-		return errors.New("it is never called: give on, a list of detected, before, after, failed")
+		return errors.New("\"on\" must list at least one of detected, before, after, failed")
 	}
 	for _, m := range h.On {
 		if !slices.Contains([]Moment{Detected, Before, After, Failed}, m) {
-			return fmt.Errorf("on: %q is none of detected, before, after, failed", m)
+			return fmt.Errorf("on: %q is not one of detected, before, after, failed", m)
 		}
 	}
 	if h.Veto && !h.on(Before) {
-		return errors.New("only a hook on before can have a veto")
+		return errors.New("veto requires \"on\" to include before")
 	}
 	if err := h.completeTarget(); err != nil {
 		return err
 	}
-	usual, most := usualTimeout, maxTimeout
+	fallback, limit := defaultTimeout, maxTimeout
 	if h.on(Before) {
-		usual, most = beforeTimeout, maxBeforeTimeout
+		fallback, limit = defaultBeforeTimeout, maxBeforeTimeout
 	}
 	if h.Timeout == 0 {
-		h.Timeout = usual
+		h.Timeout = fallback
 	}
-	if h.Timeout < 0 || h.Timeout > most {
-		return fmt.Errorf("a timeout of %s; it is at most %s, and a recovery waits for those on before", h.Timeout, most)
+	if h.Timeout < 0 || h.Timeout > limit {
+		return fmt.Errorf("timeout %s must be positive and at most %s (before hooks have a lower limit because they delay the recovery)", h.Timeout, limit)
 	}
 	return nil
 }
@@ -152,13 +152,13 @@ func (h *Hook) complete() error {
 func (h *Hook) completeTarget() error {
 	switch {
 	case len(h.Command) == 0 && h.URL == "" || len(h.Command) > 0 && h.URL != "":
-		return errors.New("give either a command or a url")
+		return errors.New("set either a command or a url")
 	case len(h.Command) > 0:
 		if !filepath.IsAbs(h.Command[0]) {
-			return fmt.Errorf("the program %q must be an absolute path", h.Command[0])
+			return fmt.Errorf("the command %q must be an absolute path", h.Command[0])
 		}
 		if h.SecretFile != "" {
-			return errors.New("only posts to a url are signed")
+			return errors.New("secret_file requires a url, because only webhooks are signed")
 		}
 		return nil
 	}
@@ -169,9 +169,9 @@ func (h *Hook) completeTarget() error {
 	if h.SecretFile == "" {
 		return nil
 	}
-	b, err := readSome(h.SecretFile, maxSecret)
+	b, err := readFileLimited(h.SecretFile, maxSecretBytes)
 	if err != nil {
-		return fmt.Errorf("the secret: %w", err)
+		return fmt.Errorf("read the secret: %w", err)
 	}
 	if h.secret = bytes.TrimSpace(b); len(h.secret) < 16 {
 		return fmt.Errorf("the secret in %s must have 16 bytes or more", h.SecretFile)
@@ -181,7 +181,7 @@ func (h *Hook) completeTarget() error {
 
 func (h *Hook) on(m Moment) bool { return slices.Contains(h.On, m) }
 
-// wants says whether a hook is told of an event.
+// wants reports whether the hook subscribes to e.
 func (h *Hook) wants(e Event) bool {
 	return h.on(e.Moment) && (len(h.Keyspaces) == 0 || slices.Contains(h.Keyspaces, e.Keyspace))
 }

@@ -17,29 +17,29 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Event is what hooks are told: one JSON document. What is not known is left out.
+// Event is the JSON document that hooks receive. Unknown fields are omitted.
 type Event struct {
 	// ID is the same for all attempts to deliver an event, and for all hooks.
 	ID     string    `json:"id"`
 	Moment Moment    `json:"moment"`
 	At     time.Time `json:"at"`
-	// Node is the control node that tells it.
+	// Node is the control node that sends the event.
 	Node     string `json:"node"`
 	Keyspace string `json:"keyspace"`
 	Shard    string `json:"shard"`
-	// Term is the shard's at that time.
+	// Term is the shard's term at the time of the event.
 	Term uint64 `json:"term,omitempty"`
-	// Tablet is whom it is about; empty if it is the shard.
+	// Tablet is the affected tablet. It is empty if the event concerns the whole shard.
 	Tablet string `json:"tablet,omitempty"`
-	// Finding is the code in docs/findings.md, Says what it means, Verdict and Why what is thought of it. Empty if a person asked.
-	Finding string `json:"finding,omitempty"`
-	Says    string `json:"says,omitempty"`
-	Verdict string `json:"verdict,omitempty"`
-	Why     string `json:"why,omitempty"`
-	// Cure is the recovery, the workflow's kind. Will says of a detected finding whether it is begun now.
-	Cure string `json:"cure,omitempty"`
-	Will *bool  `json:"will,omitempty"`
-	// Workflow is the id, as in `pelorus recovery show`; State and Error how it ended.
+	// Finding is a code from docs/findings.md. Description explains it, and Status and Reason give the result of the analysis. They are empty if an operator requested the recovery.
+	Finding     string `json:"finding,omitempty"`
+	Description string `json:"says,omitempty"`
+	Status      string `json:"verdict,omitempty"`
+	Reason      string `json:"why,omitempty"`
+	// Action is the recovery action, which is also the workflow kind. For a Detected event, WillRun is true if the recovery starts now.
+	Action  string `json:"cure,omitempty"`
+	WillRun *bool  `json:"will,omitempty"`
+	// Workflow is the ID accepted by `pelorus recovery show`. State and Error describe the outcome.
 	Workflow string `json:"workflow,omitempty"`
 	Title    string `json:"title,omitempty"`
 	State    string `json:"state,omitempty"`
@@ -47,28 +47,28 @@ type Event struct {
 	By       string `json:"by,omitempty"`
 	// Seconds is how long the recovery took.
 	Seconds float64 `json:"seconds,omitempty"`
-	// Evidence has the names of workflow.v1.Evidence.
+	// Evidence uses the field names of workflow.v1.Evidence.
 	Evidence json.RawMessage `json:"evidence,omitempty"`
 }
 
-// requested is the event of a recovery that is about to be begun; false if the workflow is none.
-func requested(req run.Request) (Event, bool) {
+// beforeEvent returns the event for a recovery that is about to start. It returns false if the workflow is not a recovery.
+func beforeEvent(req run.Request) (Event, bool) {
 	spec, ok := req.Spec.(*orchv1.RecoverySpec)
 	if !ok {
 		return Event{}, false
 	}
-	e := about(spec, req.Evidence)
-	e.Moment, e.Workflow, e.Cure, e.Title, e.By = Before, req.ID, req.Kind, req.Title, req.By
+	e := newEvent(spec, req.Evidence)
+	e.Moment, e.Workflow, e.Action, e.Title, e.By = Before, req.ID, req.Kind, req.Title, req.By
 	return e, true
 }
 
-// ended is the event of a recovery that has come to rest; false if the workflow is none, or if there is nothing to tell.
-func ended(w *workflowv1.Workflow) (Event, bool) {
+// outcomeEvent returns the event for a recovery that has finished or needs an operator. It returns false for other states and other workflows.
+func outcomeEvent(w *workflowv1.Workflow) (Event, bool) {
 	spec, ok := specOf(w.GetSpec())
 	if !ok {
 		return Event{}, false
 	}
-	e := about(spec, w.GetEvidence())
+	e := newEvent(spec, w.GetEvidence())
 	switch w.GetState() {
 	case workflowv1.State_STATE_DONE:
 		e.Moment = After
@@ -77,9 +77,9 @@ func ended(w *workflowv1.Workflow) (Event, bool) {
 	default:
 		return Event{}, false
 	}
-	e.Workflow, e.Cure, e.Title, e.By = w.GetId(), w.GetKind(), w.GetTitle(), w.GetCreatedBy()
-	e.State, e.Error = workflow.StateWord(w.GetState()), w.GetOperation().GetError()
-	if why, unopened := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); unopened && e.Error == "" {
+	e.Workflow, e.Action, e.Title, e.By = w.GetId(), w.GetKind(), w.GetTitle(), w.GetCreatedBy()
+	e.State, e.Error = workflow.StateName(w.GetState()), w.GetOperation().GetError()
+	if why, unopened := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); unopened && e.Error == "" {
 		e.Error = why
 	}
 	if w.GetWaitingFor() != "" {
@@ -89,7 +89,7 @@ func ended(w *workflowv1.Workflow) (Event, bool) {
 	return e, true
 }
 
-// specOf is what a workflow's spec says if it is that of a recovery.
+// specOf decodes a workflow spec. It returns false if the spec is not a RecoverySpec.
 func specOf(packed *anypb.Any) (*orchv1.RecoverySpec, bool) {
 	spec := new(orchv1.RecoverySpec)
 	if packed == nil || packed.UnmarshalTo(spec) != nil {
@@ -98,39 +98,39 @@ func specOf(packed *anypb.Any) (*orchv1.RecoverySpec, bool) {
 	return spec, true
 }
 
-func about(spec *orchv1.RecoverySpec, evidence *workflowv1.Evidence) Event {
+func newEvent(spec *orchv1.RecoverySpec, evidence *workflowv1.Evidence) Event {
 	return Event{
 		Keyspace: spec.GetKeyspace(), Shard: spec.GetShard(), Term: spec.GetTerm(), Tablet: spec.GetTablet(), Finding: spec.GetCause(),
-		Why: evidence.GetDecision(), Evidence: Evidence(evidence),
+		Reason: evidence.GetDecision(), Evidence: Evidence(evidence),
 	}
 }
 
-// Evidence is the JSON of what a recovery is decided by; nil of nil.
+// Evidence encodes the evidence for a recovery as JSON. It returns nil if e is nil or empty.
 func Evidence(e *workflowv1.Evidence) json.RawMessage {
 	if e == nil || proto.Size(e) == 0 {
 		return nil
 	}
 	b, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(e)
 	if err != nil {
-		return nil // text that is no UTF-8: the rest of the event is told without it
+		return nil // invalid UTF-8; send the event without evidence
 	}
 	return b
 }
 
-// maxVariable bounds a variable of a program's environment: what is longer is in the document on its standard input.
-const maxVariable = 1024
+// maxEnvValueBytes limits the value of an environment variable. The JSON on standard input has the full value.
+const maxEnvValueBytes = 1024
 
-// environment is the event for programs that read no JSON. Each variable stands there, an unknown one with an empty value.
+// environment returns the event as environment variables, for commands that do not parse JSON. Every variable is set, and unknown values are empty.
 func (e Event) environment() []string {
 	var out []string
 	for _, v := range []struct{ name, value string }{
 		{"ID", e.ID}, {"MOMENT", string(e.Moment)}, {"NODE", e.Node}, {"KEYSPACE", e.Keyspace}, {"SHARD", e.Shard}, {"TABLET", e.Tablet},
-		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"VERDICT", e.Verdict}, {"WHY", e.Why}, {"CURE", e.Cure}, {"WORKFLOW", e.Workflow},
+		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"VERDICT", e.Status}, {"WHY", e.Reason}, {"CURE", e.Action}, {"WORKFLOW", e.Workflow},
 		{"STATE", e.State}, {"ERROR", e.Error}, {"BY", e.By},
 	} {
 		value := strings.ToValidUTF8(strings.ReplaceAll(v.value, "\x00", ""), "")
-		if len(value) > maxVariable {
-			value = strings.ToValidUTF8(value[:maxVariable], "")
+		if len(value) > maxEnvValueBytes {
+			value = strings.ToValidUTF8(value[:maxEnvValueBytes], "")
 		}
 		out = append(out, "PELORUS_"+v.name+"="+value)
 	}

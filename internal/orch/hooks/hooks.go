@@ -1,8 +1,6 @@
-// Package hooks tells programs and services of the operators what is found wrong with shards, which recoveries are about to begin, and how
-// they ended. A program gets the event as variables and as JSON on its standard input, a service gets it posted.
+// Package hooks notifies operator-defined commands and webhooks of findings, of recoveries that are about to start, and of their outcomes. A command receives the event as environment variables and as JSON on standard input. A webhook receives it as an HTTP POST.
 //
-// It delays a recovery only by the hooks that are to be asked before it, and by no more than their time; a hook that fails stops
-// nothing. It keeps nothing: what a node had not delivered when it died is not told again, and the journal has all of it.
+// Only Before hooks delay a recovery, and only up to their timeout. A hook that fails never blocks a recovery. Events are not persisted, so undelivered ones are lost when the node exits. The workflow journal remains the complete record.
 package hooks
 
 import (
@@ -24,24 +22,24 @@ import (
 )
 
 const (
-	// queued is how many events may wait for one hook: an outage of a thousand shards with a finding for some of them.
-	queued = 256
-	// askedAtOnce bounds the calls that recoveries wait for. With more of them under way a recovery begins without asking.
-	askedAtOnce = 64
-	// repeatAfter is how long the same finding is not told again: one that comes and goes twice a second is one.
-	repeatAfter = time.Minute
-	// maxRemembered bounds what is remembered for that.
-	maxRemembered = 4096
+	// queueSize is the number of events that may wait for one hook. It allows for an outage that affects part of a thousand-shard cluster.
+	queueSize = 256
+	// maxConcurrentBefore limits concurrent calls of Before hooks. A recovery that gets no slot in time starts without calling the hook.
+	maxConcurrentBefore = 64
+	// dedupWindow is how long repeats of a finding are suppressed, so that a flapping finding produces one event.
+	dedupWindow = time.Minute
+	// maxDedupEntries limits the number of findings tracked for deduplication.
+	maxDedupEntries = 4096
 )
 
-// Events that an operator can find later.
+// Log event names.
 const (
 	eventFailed  obs.EventName = "hook_failed"
 	eventDropped obs.EventName = "hook_event_dropped"
 	eventVetoed  obs.EventName = "hook_vetoed"
 )
 
-// Hooks calls the hooks of a control node. Make it with New; it is safe for concurrent use. Fire, Rested and Admit of a nil one do nothing.
+// Hooks calls the hooks of a control node. Create it with New. It is safe for concurrent use. Fire, NotifyOutcome and Admit do nothing on a nil receiver.
 type Hooks struct {
 	node  string
 	log   *slog.Logger
@@ -49,35 +47,35 @@ type Hooks struct {
 	slots chan struct{}
 	calls *prometheus.CounterVec
 
-	mu   sync.Mutex
-	told map[string]time.Time
+	mu       sync.Mutex
+	lastSent map[string]time.Time
 }
 
-// caller is a hook with what waits for it.
+// caller is a hook with its event queue.
 type caller struct {
 	Hook
 	queue chan Event
-	post  *poster
+	post  *webhook
 }
 
-// New makes the hooks of a configuration from Load. node is who tells.
+// New creates the hooks for a configuration returned by Load. node is the name of this control node.
 func New(cfg Config, node string, log *slog.Logger) *Hooks {
 	h := &Hooks{
-		node: node, log: log, slots: make(chan struct{}, askedAtOnce), told: map[string]time.Time{},
+		node: node, log: log, slots: make(chan struct{}, maxConcurrentBefore), lastSent: map[string]time.Time{},
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "pelorus_hook_calls_total", Help: "Calls of hooks by outcome: ok, failed, vetoed, or dropped because too many events waited.",
+			Name: "pelorus_hook_calls_total", Help: "Hook calls by outcome: ok, failed, vetoed, or dropped because the queue was full.",
 		}, []string{"hook", "moment", "outcome"}),
 	}
 	for _, hook := range cfg.Hooks {
-		h.all = append(h.all, &caller{Hook: hook, queue: make(chan Event, queued), post: newPoster(hook)})
+		h.all = append(h.all, &caller{Hook: hook, queue: make(chan Event, queueSize), post: newWebhook(hook)})
 	}
 	return h
 }
 
-// Collector has the metrics of the hooks.
+// Collector returns the hook metrics.
 func (h *Hooks) Collector() prometheus.Collector { return h.calls }
 
-// Run delivers events, those of one hook one after the other, until ctx ends; what waits then is not told.
+// Run delivers events, in order for each hook, until ctx is done. Events that are still queued then are dropped.
 func (h *Hooks) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -95,7 +93,7 @@ func (h *Hooks) Run(ctx context.Context) {
 	}
 }
 
-// Fire tells the hooks of an event and returns at once. A finding that was told within the last minute in the same words is left out.
+// Fire queues an event without blocking. It skips a finding that was already sent with the same status within dedupWindow.
 func (h *Hooks) Fire(ctx context.Context, e Event) {
 	if h == nil || len(h.all) == 0 || e.Moment == Detected && h.repeated(e) {
 		return
@@ -114,17 +112,16 @@ func (h *Hooks) Fire(ctx context.Context, e Event) {
 	}
 }
 
-// Rested tells how a recovery ended; other workflows are not told of. It fits run.Config.Rested.
-func (h *Hooks) Rested(ctx context.Context, w *workflowv1.Workflow) {
-	if e, ok := ended(w); ok {
+// NotifyOutcome fires the event for the outcome of a recovery and ignores other workflows. It is the callback for run.Config.OnStopped.
+func (h *Hooks) NotifyOutcome(ctx context.Context, w *workflowv1.Workflow) {
+	if e, ok := outcomeEvent(w); ok {
 		h.Fire(ctx, e)
 	}
 }
 
-// Admit asks the hooks before a recovery is recorded, all at the same time, and returns when they have answered or their time is over.
-// The error is that of a veto. It fits run.Config.Admit.
+// Admit calls the Before hooks concurrently before a recovery is recorded, and waits until they respond or time out. It returns an error only for a veto. It is the callback for run.Config.Admit.
 func (h *Hooks) Admit(ctx context.Context, req run.Request) error {
-	e, ok := requested(req)
+	e, ok := beforeEvent(req)
 	if h == nil || !ok {
 		return nil
 	}
@@ -136,7 +133,7 @@ func (h *Hooks) Admit(ctx context.Context, req run.Request) error {
 			continue
 		}
 		wg.Go(func() {
-			err := h.ask(ctx, c, e)
+			err := h.callBefore(ctx, c, e)
 			h.report(ctx, c, e, err)
 			if veto, ok := errors.AsType[*vetoError](err); ok && c.Veto {
 				vetoes[i] = errcode.New(errcode.HookRefused, c.Name, veto.reason)
@@ -147,32 +144,31 @@ func (h *Hooks) Admit(ctx context.Context, req run.Request) error {
 	return errors.Join(vetoes...)
 }
 
-// ask makes one attempt, if there is room for it. What cannot even be ended, such as a program that hangs on a dead disk, is left alone and keeps
-// its place.
-func (h *Hooks) ask(ctx context.Context, c *caller, e Event) error {
-	late := time.NewTimer(c.Timeout + 2*afterKill)
-	defer late.Stop()
+// callBefore calls a hook once, if a slot is available. A call that cannot be canceled, such as a command blocked on a dead disk, is abandoned and keeps its slot.
+func (h *Hooks) callBefore(ctx context.Context, c *caller, e Event) error {
+	abandon := time.NewTimer(c.Timeout + 2*outputWaitDelay)
+	defer abandon.Stop()
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	select {
 	case h.slots <- struct{}{}:
 	case <-ctx.Done():
-		return errors.New("too many hooks were being asked")
+		return errors.New("too many concurrent hook calls")
 	}
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		defer func() { <-h.slots }()
-		answer <- c.attempt(ctx, e)
+		result <- c.attempt(ctx, e)
 	}()
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
-	case <-late.C:
-		return errors.New("it does not answer, and cannot be ended")
+	case <-abandon.C:
+		return errors.New("the hook does not respond and cannot be canceled")
 	}
 }
 
-// report counts a call and writes down what went wrong.
+// report counts a call and logs a veto or failure.
 func (h *Hooks) report(ctx context.Context, c *caller, e Event, err error) {
 	outcome := "ok"
 	if _, ok := errors.AsType[*vetoError](err); ok && c.Veto && e.Moment == Before {
@@ -190,7 +186,7 @@ func attrs(c *caller, e Event) []slog.Attr {
 		slog.String("shard", e.Shard), slog.String("finding", e.Finding), slog.String("workflow", e.Workflow)}
 }
 
-// stamp fills in who tells, when, and the event's id.
+// stamp sets the event's ID, node and time.
 func (h *Hooks) stamp(e Event) Event {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
@@ -202,25 +198,25 @@ func (h *Hooks) stamp(e Event) Event {
 	return e
 }
 
-// repeated says whether a finding was told lately, and remembers that it is told now.
+// repeated reports whether the finding was sent within dedupWindow. If not, it records the finding as sent now.
 func (h *Hooks) repeated(e Event) bool {
-	will, _ := json.Marshal(e.Will) // null, true or false
-	key := e.Keyspace + "/" + e.Shard + " " + e.Tablet + " " + e.Finding + " " + e.Verdict + " " + string(will)
+	will, _ := json.Marshal(e.WillRun) // null, true or false
+	key := e.Keyspace + "/" + e.Shard + " " + e.Tablet + " " + e.Finding + " " + e.Status + " " + string(will)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	if last, ok := h.told[key]; ok && now.Sub(last) < repeatAfter {
+	if last, ok := h.lastSent[key]; ok && now.Sub(last) < dedupWindow {
 		return true
 	}
-	if len(h.told) >= maxRemembered {
-		for k, t := range h.told {
-			if now.Sub(t) >= repeatAfter {
-				delete(h.told, k)
+	if len(h.lastSent) >= maxDedupEntries {
+		for k, t := range h.lastSent {
+			if now.Sub(t) >= dedupWindow {
+				delete(h.lastSent, k)
 			}
 		}
 	}
-	if len(h.told) < maxRemembered {
-		h.told[key] = now
+	if len(h.lastSent) < maxDedupEntries {
+		h.lastSent[key] = now
 	}
 	return false
 }

@@ -33,7 +33,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// write puts a file and returns its path.
+// write creates a temporary file and returns its path.
 func write(t *testing.T, name, text string, mode os.FileMode) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
@@ -77,21 +77,21 @@ func eventually(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// count reads the metric as a scrape would; 0 of calls that were never made.
+// count returns the call counter for the given labels, or 0 if it does not exist.
 func (h *Hooks) count(t *testing.T, hook string, m Moment, outcome string) int {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(h.Collector())
-	families, err := reg.Gather()
+	gathered, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, f := range families {
+	for _, f := range gathered {
 		for _, metric := range f.GetMetric() {
 			labels := map[string]string{}
 			for _, l := range metric.GetLabel() {
@@ -110,7 +110,7 @@ func request() run.Request {
 		ID: "shop.emergency-reparent-1", Kind: "emergency_reparent", Title: "replace the primary of shop/-80", By: "control-1",
 		Spec: &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(7), Cause: proto.String("primary_server_dead"), Tablet: proto.String("zone1-101")},
 		Evidence: &workflowv1.Evidence{
-			Decision: proto.String("all that it depends on is known"), Unknown: []string{"lease: never reported"},
+			Decision: proto.String("all recovery preconditions are met"), Unknown: []string{"lease: never reported"},
 			Observations: []*workflowv1.Observation{{Fact: proto.String("server.running"), Value: proto.String("false"), Source: proto.String("zone1-101")}},
 		},
 	}
@@ -120,7 +120,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("A_SECRET_OF_THE_NODE", "x")
 	prog := script(t, fmt.Sprintf("cat > %[1]s/stdin\nenv > %[1]s/env.part\npwd >> %[1]s/env.part\necho \"$@\" >> %[1]s/env.part\nmv %[1]s/env.part %[1]s/env\n", dir))
-	h := start(t, fmt.Sprintf("hooks: [{name: page, on: [after, failed], command: [%s, --to, dba on duty]}]", prog))
+	h := start(t, fmt.Sprintf("hooks: [{name: page, on: [after, failed], command: [%s, --to, dba on call]}]", prog))
 	spec, err := anypb.New(request().Spec)
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +131,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 		CreatedAt: timestamppb.New(began), UpdatedAt: timestamppb.New(began.Add(1500 * time.Millisecond)), CreatedBy: proto.String("control-1"),
 		Operation: &workflowv1.Operation{Error: proto.String("no replica can be reached")}, Evidence: request().Evidence,
 	}
-	h.Rested(t.Context(), w)
+	h.NotifyOutcome(t.Context(), w)
 	eventually(t, "the call is counted", func() bool { return h.count(t, "page", Failed, "ok") == 1 })
 	env, err := os.ReadFile(filepath.Join(dir, "env"))
 	if err != nil {
@@ -140,14 +140,14 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	for _, want := range []string{
 		"PELORUS_HOOK=page\n", "PELORUS_MOMENT=failed\n", "PELORUS_NODE=control-1\n", "PELORUS_KEYSPACE=shop\n", "PELORUS_SHARD=-80\n", "PELORUS_TABLET=zone1-101\n",
 		"PELORUS_FINDING=primary_server_dead\n", "PELORUS_CURE=emergency_reparent\n", "PELORUS_WORKFLOW=shop.emergency-reparent-1\n", "PELORUS_STATE=failed\n",
-		"PELORUS_ERROR=no replica can be reached\n", "PELORUS_TERM=7\n", "\n/\n", "\n--to dba on duty\n",
+		"PELORUS_ERROR=no replica can be reached\n", "PELORUS_TERM=7\n", "\n/\n", "\n--to dba on call\n",
 	} {
 		if !strings.Contains(string(env), want) {
 			t.Errorf("%q is missing in\n%s", want, env)
 		}
 	}
 	if strings.Contains(string(env), "A_SECRET") {
-		t.Error("the program sees the node's own environment")
+		t.Error("the command inherited the node's environment")
 	}
 	var got struct {
 		ID, Moment, State, Error string
@@ -166,13 +166,13 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	}
 }
 
-// TestCommandIsEnded lets a program and its child sleep for longer than they may.
-func TestCommandIsEnded(t *testing.T) {
+// TestCommandKilledOnTimeout checks that a command and its child process are killed when the timeout expires.
+func TestCommandKilledOnTimeout(t *testing.T) {
 	dir := t.TempDir()
 	prog := script(t, fmt.Sprintf("sleep 600 &\necho $! > %[1]s/child.part; mv %[1]s/child.part %[1]s/child\nwait\n", dir))
 	h := start(t, fmt.Sprintf("hooks: [{name: slow, on: [detected], command: [%s], timeout: 2s}]", prog))
 	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: "-80"})
-	eventually(t, "the call is given up", func() bool { return h.count(t, "slow", Detected, "failed") == 1 })
+	eventually(t, "the call times out", func() bool { return h.count(t, "slow", Detected, "failed") == 1 })
 	text, err := os.ReadFile(filepath.Join(dir, "child"))
 	if err != nil {
 		t.Fatal(err)
@@ -181,7 +181,7 @@ func TestCommandIsEnded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the program's child is gone", func() bool {
+	eventually(t, "the child process has exited", func() bool {
 		state, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", child))
 		return errors.Is(syscall.Kill(child, 0), syscall.ESRCH) || err == nil && strings.Contains(string(state), ") Z ")
 	})
@@ -196,11 +196,11 @@ func TestAdmit(t *testing.T) {
 		outcome           string // of the first hook
 	}{
 		{"a veto", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", veto), "PLR2101: hook a does not allow the recovery: not on a Friday", "vetoed"},
-		{"a veto that it does not have", fmt.Sprintf("{name: a, on: [before], command: [%s]}", veto), "", "failed"},
-		{"one that fails", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", fails), "", "failed"},
-		{"one that is not there", "{name: a, on: [before], command: [/does/not/exist], veto: true}", "", "failed"},
-		{"one that is slow", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, timeout: 300ms}", slow), "", "failed"},
-		{"one of many", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}, {name: b, on: [before], command: [%s], veto: true}", fails, veto), "hook b does not allow", "failed"},
+		{"veto not enabled", fmt.Sprintf("{name: a, on: [before], command: [%s]}", veto), "", "failed"},
+		{"failing hook", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", fails), "", "failed"},
+		{"missing command", "{name: a, on: [before], command: [/does/not/exist], veto: true}", "", "failed"},
+		{"slow hook", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, timeout: 300ms}", slow), "", "failed"},
+		{"one of several hooks vetoes", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}, {name: b, on: [before], command: [%s], veto: true}", fails, veto), "hook b does not allow", "failed"},
 		{"another keyspace", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, keyspaces: [other]}", veto), "", ""},
 		{"another moment", fmt.Sprintf("{name: a, on: [after], command: [%s]}", veto), "", ""},
 		{"none", "", "", ""},
@@ -214,10 +214,10 @@ func TestAdmit(t *testing.T) {
 				t.Errorf("%v, want %q", err, tt.want)
 			}
 			if e, ok := errcode.Of(err); tt.want != "" && (!ok || e.Code() != errcode.HookRefused) {
-				t.Errorf("not a code that callers know: %v", err)
+				t.Errorf("want code HookRefused, got %v", err)
 			}
 			if took := time.Since(began); took > maxBeforeTimeout+5*time.Second {
-				t.Errorf("it held the recovery up for %s", took)
+				t.Errorf("the hook delayed the recovery for %s", took)
 			}
 			if tt.outcome != "" && h.count(t, "a", Before, tt.outcome) != 1 {
 				t.Errorf("not counted as %s", tt.outcome)
@@ -231,19 +231,19 @@ func TestAdmit(t *testing.T) {
 	none.Fire(t.Context(), Event{Moment: Detected})
 }
 
-// stuck is a way to a service on which nothing ends.
-type stuck chan struct{}
+// blockingTransport blocks every request until the channel is closed, ignoring cancellation.
+type blockingTransport chan struct{}
 
-func (s stuck) RoundTrip(*http.Request) (*http.Response, error) {
+func (s blockingTransport) RoundTrip(*http.Request) (*http.Response, error) {
 	<-s
 	return nil, errors.New("at last")
 }
 
-// TestAdmitLeavesWhatCannotBeEnded: a call that does not heed its time holds no recovery up.
-func TestAdmitLeavesWhatCannotBeEnded(t *testing.T) {
+// TestAdmitAbandonsStuckCall checks that a call that ignores its timeout does not block a recovery.
+func TestAdmitAbandonsStuckCall(t *testing.T) {
 	h := start(t, "hooks: [{name: a, on: [before], url: 'http://localhost:1/', veto: true, timeout: 100ms}]")
-	way := make(stuck)
-	h.all[0].post.http.Transport = way
+	transport := make(blockingTransport)
+	h.all[0].post.http.Transport = transport
 	admitted := make(chan error, 1)
 	go func() { admitted <- h.Admit(t.Context(), request()) }()
 	select {
@@ -252,36 +252,36 @@ func TestAdmitLeavesWhatCannotBeEnded(t *testing.T) {
 			t.Errorf("%v, or not counted as failed", err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("it waits for ever")
+		t.Error("Admit did not return")
 	}
-	close(way)
+	close(transport)
 }
 
-// TestOtherWorkflowsAreNotTold lets a workflow by that is no recovery.
-func TestOtherWorkflowsAreNotTold(t *testing.T) {
+// TestOtherWorkflowsAreIgnored checks that no hook is called for a workflow that is not a recovery.
+func TestOtherWorkflowsAreIgnored(t *testing.T) {
 	h := start(t, fmt.Sprintf("hooks: [{name: a, on: [before, after, failed], command: [%s], veto: true}]", script(t, "exit 3\n")))
 	if err := h.Admit(t.Context(), run.Request{ID: "shop.move", Kind: "reshard"}); err != nil {
 		t.Error(err)
 	}
-	h.Rested(t.Context(), &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum()})
+	h.NotifyOutcome(t.Context(), &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum()})
 	if n := len(h.all[0].queue); n != 0 || h.count(t, "a", After, "failed") != 0 {
 		t.Errorf("%d events are waiting", n)
 	}
 }
 
-// TestUnopenedIsTold: who hears that a failover is done also hears that its primary takes no writes.
-func TestUnopenedIsTold(t *testing.T) {
+// TestEventReportsUnwritablePrimary checks that the event for a completed failover reports when the new primary is not writable.
+func TestEventReportsUnwritablePrimary(t *testing.T) {
 	spec, err := anypb.New(request().Spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum(), Spec: spec, Facts: workflow.Facts{recovery.Unopened: workflow.Text("it is not open")}}
-	if e, ok := ended(w); !ok || e.Moment != After || e.Error != "it is not open" {
-		t.Errorf("it is told as %+v", e)
+	w := &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum(), Spec: spec, Facts: workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")}}
+	if e, ok := outcomeEvent(w); !ok || e.Moment != After || e.Error != "it is not open" {
+		t.Errorf("event = %+v", e)
 	}
 }
 
-// receiver is a service that fails a number of times before it takes an event.
+// receiver is a webhook endpoint that returns the given failures before it accepts an event.
 type receiver struct {
 	failures []int
 	got      chan *http.Request
@@ -311,15 +311,15 @@ func TestWebhook(t *testing.T) {
 	keyFile := write(t, "key", secret+"\n", 0o600)
 	r, url := serve(t, http.StatusBadGateway)
 	h := start(t, fmt.Sprintf("hooks: [{name: chat, on: [detected], url: %s/events, secret_file: %s}]", url, keyFile))
-	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", Will: proto.Bool(true)})
-	eventually(t, "the second attempt went well", func() bool { return h.count(t, "chat", Detected, "ok") == 1 })
+	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", WillRun: proto.Bool(true)})
+	eventually(t, "the second attempt succeeds", func() bool { return h.count(t, "chat", Detected, "ok") == 1 })
 	if len(r.got) != 2 {
 		t.Fatalf("%d posts, want two", len(r.got))
 	}
 	first, second := <-r.got, <-r.got
 	a, b := <-r.bodies, <-r.bodies
 	if !bytes.Equal(a, b) || first.Header.Get("Pelorus-Delivery") == "" || first.Header.Get("Pelorus-Delivery") != second.Header.Get("Pelorus-Delivery") {
-		t.Error("the second attempt is another event")
+		t.Error("the retry sent a different event")
 	}
 	if first.Method != "POST" || first.URL.Path != "/events" || first.Header.Get("Content-Type") != "application/json" || first.Header.Get("Pelorus-Moment") != "detected" {
 		t.Errorf("%s %s %v", first.Method, first.URL, first.Header)
@@ -331,7 +331,7 @@ func TestWebhook(t *testing.T) {
 		t.Errorf("signature %q", signature)
 	}
 	var e Event
-	if err := json.Unmarshal(a, &e); err != nil || e.Finding != "primary_server_dead" || e.Will == nil || !*e.Will || e.Node != "control-1" || e.At.IsZero() {
+	if err := json.Unmarshal(a, &e); err != nil || e.Finding != "primary_server_dead" || e.WillRun == nil || !*e.WillRun || e.Node != "control-1" || e.At.IsZero() {
 		t.Errorf("%v: %s", err, a)
 	}
 }
@@ -340,9 +340,9 @@ func TestWebhookOutcomes(t *testing.T) {
 	r, url := serve(t, http.StatusNotFound)
 	h := start(t, fmt.Sprintf("hooks: [{name: chat, on: [detected], url: %s}]", url))
 	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop"})
-	eventually(t, "it is given up at once", func() bool { return h.count(t, "chat", Detected, "failed") == 1 })
+	eventually(t, "the call fails without a retry", func() bool { return h.count(t, "chat", Detected, "failed") == 1 })
 	if len(r.got) != 1 {
-		t.Errorf("%d posts of what never succeeds", len(r.got))
+		t.Errorf("%d posts for a permanent failure, want 1", len(r.got))
 	}
 
 	target, targetURL := serve(t)
@@ -352,33 +352,33 @@ func TestWebhookOutcomes(t *testing.T) {
 	h.Fire(t.Context(), Event{Moment: Detected})
 	eventually(t, "a redirect fails", func() bool { return h.count(t, "moved", Detected, "failed") == 1 })
 	if len(target.got) != 0 {
-		t.Error("an event went to another address than the configured one")
+		t.Error("the event was sent to the redirect target")
 	}
 
 	_, url = serve(t, http.StatusConflict)
 	h = start(t, fmt.Sprintf("hooks: [{name: gate, on: [before], url: %s, veto: true}]", url))
 	if err := h.Admit(t.Context(), request()); err == nil || !strings.Contains(err.Error(), "not now") {
-		t.Errorf("a veto of a service: %v", err)
+		t.Errorf("want a webhook veto, got %v", err)
 	}
 }
 
-// TestRepeatedFindings tells a finding once, what is thought of it once more, and drops what a slow hook has no room for.
+// TestRepeatedFindings checks that a finding is sent once per status and that events are dropped when the queue is full.
 func TestRepeatedFindings(t *testing.T) {
 	cfg := Config{Hooks: []Hook{{Name: "a", On: []Moment{Detected}, Command: []string{"/bin/true"}}}}
 	if err := cfg.complete(); err != nil {
 		t.Fatal(err)
 	}
-	h := New(cfg, "n", slog.New(slog.DiscardHandler)) // nobody takes anything out
-	e := Event{Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "replica_lagging", Verdict: "observed"}
+	h := New(cfg, "n", slog.New(slog.DiscardHandler)) // not running, so the queue fills
+	e := Event{Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "replica_lagging", Status: "observed"}
 	for range 5 {
 		h.Fire(t.Context(), e)
 	}
-	e.Verdict = "unclear"
+	e.Status = "unclear"
 	h.Fire(t.Context(), e)
 	if n := len(h.all[0].queue); n != 2 {
 		t.Errorf("%d events, want 2", n)
 	}
-	for i := range queued + 10 {
+	for i := range queueSize + 10 {
 		h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: fmt.Sprint(i)})
 	}
 	if n := h.count(t, "a", Detected, "dropped"); n != 12 {
@@ -389,21 +389,21 @@ func TestRepeatedFindings(t *testing.T) {
 func TestConfigIsChecked(t *testing.T) {
 	short := write(t, "short", "tiny", 0o600)
 	for _, tt := range []struct{ hooks, want string }{
-		{"{on: [after], command: [/bin/true]}", "a name has"},
-		{"{name: a, command: [/bin/true]}", "never called"},
-		{"{name: a, on: [sometimes], command: [/bin/true]}", `"sometimes" is none of`},
+		{"{on: [after], command: [/bin/true]}", "the name must have"},
+		{"{name: a, command: [/bin/true]}", "must list at least one"},
+		{"{name: a, on: [sometimes], command: [/bin/true]}", `"sometimes" is not one of`},
 		{"{name: a, on: [after]}", "either a command or a url"},
 		{"{name: a, on: [after], command: [/bin/true], url: 'http://x/'}", "either a command or a url"},
 		{"{name: a, on: [after], command: ['true']}", "absolute path"},
 		{"{name: a, on: [after], url: 'ftp://x/'}", "not of the form"},
 		{"{name: a, on: [after], url: 'http://x/', secret_file: " + short + "}", "16 bytes"},
-		{"{name: a, on: [after], command: [/bin/true], secret_file: " + short + "}", "only posts"},
-		{"{name: a, on: [after], command: [/bin/true], veto: true}", "only a hook on before"},
+		{"{name: a, on: [after], command: [/bin/true], secret_file: " + short + "}", "requires a url"},
+		{"{name: a, on: [after], command: [/bin/true], veto: true}", "veto requires"},
 		{"{name: a, on: [before], command: [/bin/true], timeout: 10s}", "at most 3s"},
 		{"{name: a, on: [after], command: [/bin/true], timeout: 10m}", "at most 1m0s"},
 		{"{name: a, on: [after], command: [/bin/true], colour: red}", "colour"},
 		{"{name: a, on: [after], command: [/bin/true]}, {name: a, on: [after], command: [/bin/true]}", "two hooks"},
-		{strings.Repeat("{}, ", maxHooks) + "{}", "at most 32"},
+		{strings.Repeat("{}, ", maxHooks) + "{}", "the limit is 32"},
 	} {
 		_, err := Load(write(t, "hooks.yaml", "hooks: ["+tt.hooks+"]", 0o600))
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -411,14 +411,14 @@ func TestConfigIsChecked(t *testing.T) {
 		}
 	}
 	if _, err := Load("/does/not/exist"); err == nil {
-		t.Error("a file that is not there")
+		t.Error("want an error for a missing file")
 	}
 	if cfg, err := Load(write(t, "empty.yaml", "", 0o600)); err != nil || len(cfg.Hooks) != 0 {
 		t.Errorf("an empty file: %v", err)
 	}
 }
 
-// TestCommandHangs has a program that cannot be opened, as on a file system whose server is gone: that takes its time, and keeps nothing else from running.
+// TestCommandHangs uses an executable whose open blocks, as on a hung network file system. The call must time out without stalling the Go runtime.
 func TestCommandHangs(t *testing.T) {
 	prog := script(t, "exit 0\n")
 	f, err := os.Open(prog)
@@ -426,7 +426,7 @@ func TestCommandHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	// Whoever opens a file with a lease waits until that is given back, or for 45 seconds.
+	// Opening a file under a write lease blocks until the lease is released, or for 45 seconds.
 	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
 		t.Fatal(err)
 	}
@@ -434,7 +434,7 @@ func TestCommandHangs(t *testing.T) {
 	began, done := time.Now(), make(chan error, 1)
 	go func() { done <- h.Admit(t.Context(), request()) }()
 	for {
-		runtime.GC() // stops when a thread cannot be stopped
+		runtime.GC() // blocks if a thread cannot be preempted
 		select {
 		case err := <-done:
 			if took := time.Since(began); err != nil || took < 300*time.Millisecond || took > 15*time.Second {

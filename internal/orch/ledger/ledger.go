@@ -1,8 +1,3 @@
-// Package ledger is what is written down of recoveries, as deciding needs it: of each shard the recovery that is under way, those that
-// have ended, and what people have decided. It is read from the records of the journal and of the policy.
-//
-// It is pure and it only reads: a Book is what the records said at one revision, and is not changed afterwards. How long it may be
-// believed is known by whoever reads the records.
 package ledger
 
 import (
@@ -22,76 +17,75 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// Claim is what each recovery of a shard claims in the journal, so that there is one at a time.
-func Claim(keyspace, shard string) string { return topo.RecoveryClaim(keyspace, shard) }
+// ShardClaim returns the journal claim that each recovery of a shard takes, so that only one runs at a time.
+func ShardClaim(keyspace, shard string) string { return topo.RecoveryClaim(keyspace, shard) }
 
-// Claimed is the shard, as KEYSPACE/SHARD, of which a claim is; false if it is none of a recovery.
-func Claimed(claim string) (string, bool) { return strings.CutPrefix(claim, topo.RecoveryClaims) }
+// ParseShardClaim returns the KEYSPACE/SHARD of a claim created by ShardClaim, or false for any other claim.
+func ParseShardClaim(claim string) (string, bool) {
+	return strings.CutPrefix(claim, topo.RecoveryClaimPrefix)
+}
 
-// Claims are what a recovery claims: the shard, but for those that copy data, perhaps for hours, its tablet's data alone, so that
-// nothing else waits for them.
-func Claims(cure analysis.Recovery, keyspace, shard, tablet string) []string {
-	if cure.Copies() {
-		return []string{dataPrefix + tablet}
+// RecoveryClaims returns the claims for a recovery. Most recoveries claim the shard. One that clones data may take hours, so it claims only its tablet's data and does not block other recoveries.
+func RecoveryClaims(action analysis.Recovery, keyspace, shard, tablet string) []string {
+	if action.MayClone() {
+		return []string{dataClaimPrefix + tablet}
 	}
-	return []string{Claim(keyspace, shard)}
+	return []string{ShardClaim(keyspace, shard)}
 }
 
-// dataPrefix is that of the claim on a tablet's data.
-const dataPrefix = "data of "
+// dataClaimPrefix starts the claim on a tablet's data.
+const dataClaimPrefix = "data of "
 
-func path(keyspace, shard string) string { return keyspace + "/" + shard }
+func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
-// MaxSkew is how far apart the clocks of nodes may be without a node that has just started taking a recovery's end for longer ago than it
-// is.
-const MaxSkew = policies.MaxSkew
+// MaxHistorySkew is the clock skew that a newly started node allows for, so that it never overestimates the time since a recovery ended.
+const MaxHistorySkew = policies.MaxSkew
 
-// Book is the records of all shards. The zero value is an empty one.
-type Book struct {
-	shards map[string]*page
-	// copying are the workflows that replace a tablet's data, by its alias.
+// History is an immutable view of the running and finished recoveries of all shards at one revision of the journal. The caller must track how fresh it is. The zero value is an empty history.
+type History struct {
+	shards map[string]*shardHistory
+	// copying maps a tablet alias to the workflow that is replacing the tablet's data.
 	copying map[string]string
-	// read holds what was made of the records, so that the next book decodes only what is new.
-	read map[version]entry
+	// decoded caches decoded records so that the next History decodes only new ones.
+	decoded map[recordVersion]historyEntry
 }
 
-// version is a record as it stood at a revision.
-type version struct {
+// recordVersion identifies a workflow record at one revision.
+type recordVersion struct {
 	id       string
 	revision int64
 }
 
-// entry is a final record as it was read first.
-type entry struct {
-	// spec is nil if it is no recovery, or one of a later release that cannot be read.
+// historyEntry is the decoded record of a finished workflow.
+type historyEntry struct {
+	// spec is nil if the workflow is not a recovery, or if a later release wrote a spec that cannot be decoded.
 	spec *orchv1.RecoverySpec
-	// over is when it was over, by this node's clock.
-	over time.Time
+	// observedEnd is when the workflow ended, on this node's clock.
+	observedEnd time.Time
 }
 
-// page is the part of one shard.
-type page struct {
+// shardHistory is the history of one shard.
+type shardHistory struct {
 	running string
-	past    []recovery.Past
+	past    []recovery.Attempt
 	vetoed  map[string]time.Time
 }
 
-// NotBegun is the id of the record of a finding's recovery that is left alone for a reason: the same whenever the same is left alone for the
-// same reason.
-func NotBegun(keyspace, shard string, cure analysis.Recovery, finding string, reason recovery.Reason) string {
+// DeclinedID returns the journal ID for a declined recovery. The ID is the same for the same shard, action, finding and reason.
+func DeclinedID(keyspace, shard string, action analysis.Recovery, finding string, reason recovery.BlockReason) string {
 	h := fnv.New32a()
-	fmt.Fprintf(h, "%s %s %s", path(keyspace, shard), finding, reason) // never fails
-	return fmt.Sprintf("%s.%s-not-begun-%08x", keyspace, strings.ReplaceAll(string(cure), "_", "-"), h.Sum32())
+	fmt.Fprintf(h, "%s %s %s", shardPath(keyspace, shard), finding, reason) // never fails
+	return fmt.Sprintf("%s.%s-not-begun-%08x", keyspace, strings.ReplaceAll(string(action), "_", "-"), h.Sum32())
 }
 
-// Read makes the book of a view that was received now. It takes over from the book before, which may be nil, what has not changed.
-func Read(v *topo.WorkflowsView, before *Book, now time.Time) *Book {
-	b := &Book{shards: map[string]*page{}, copying: map[string]string{}, read: make(map[version]entry, len(v.Finished))}
+// ReadHistory builds the History for a view that was received at the time now. It reuses unchanged entries from before, which may be nil.
+func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History {
+	b := &History{shards: map[string]*shardHistory{}, copying: map[string]string{}, decoded: make(map[recordVersion]historyEntry, len(v.Finished))}
 	for claim, id := range v.Claims {
-		if name, ok := Claimed(claim); ok {
-			b.page(name).running = id
+		if name, ok := ParseShardClaim(claim); ok {
+			b.shard(name).running = id
 		}
-		if alias, ok := strings.CutPrefix(claim, dataPrefix); ok {
+		if alias, ok := strings.CutPrefix(claim, dataClaimPrefix); ok {
 			b.copying[alias] = id
 		}
 	}
@@ -101,55 +95,55 @@ func Read(v *topo.WorkflowsView, before *Book, now time.Time) *Book {
 		if e.spec == nil {
 			continue
 		}
-		s, p := e.spec, b.page(path(e.spec.GetKeyspace(), e.spec.GetShard()))
+		s, p := e.spec, b.shard(shardPath(e.spec.GetKeyspace(), e.spec.GetShard()))
 		if w.GetState() == workflowv1.State_STATE_DECLINED {
 			finding := analysis.Finding{Code: analysis.Code(s.GetCause()), Tablet: s.GetTablet()}.Key()
-			if w.GetId() == NotBegun(s.GetKeyspace(), s.GetShard(), analysis.Recovery(w.GetKind()), finding, recovery.ByHook) {
+			if w.GetId() == DeclinedID(s.GetKeyspace(), s.GetShard(), analysis.Recovery(w.GetKind()), finding, recovery.ByHook) {
 				if p.vetoed == nil {
 					p.vetoed = map[string]time.Time{}
 				}
-				p.vetoed[finding] = e.over
+				p.vetoed[finding] = e.observedEnd
 			}
 			continue
 		}
-		unheard, _ := workflow.Facts(w.GetFacts()).Texts(recovery.Unheard) // none, if it has not failed for that
-		p.past = append(p.past, recovery.Past{
-			Cause: analysis.Code(s.GetCause()), Cure: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(), Term: s.GetTerm(),
-			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), Over: e.over, Outcome: outcome(w), Evidence: s.GetStatements(), Unheard: unheard,
+		unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive) // empty unless a missing reply caused the failure
+		p.past = append(p.past, recovery.Attempt{
+			Cause: analysis.Code(s.GetCause()), Action: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(), Term: s.GetTerm(),
+			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w), Evidence: s.GetStatements(), Unresponsive: unresponsive,
 		})
 	}
 	return b
 }
 
-// entry reads a record, unless the book before has.
-func (b *Book) entry(f topo.Finished, before *Book, now time.Time) entry {
-	w, at := f.Record, version{f.Record.GetId(), f.Revision}
+// entry decodes a record, or reuses the entry from the previous History.
+func (b *History) entry(f topo.Finished, before *History, now time.Time) historyEntry {
+	w, at := f.Record, recordVersion{f.Record.GetId(), f.Revision}
 	if before != nil {
-		if e, ok := before.read[at]; ok {
-			b.read[at] = e
+		if e, ok := before.decoded[at]; ok {
+			b.decoded[at] = e
 			return e
 		}
 	}
-	e := entry{spec: new(orchv1.RecoverySpec), over: now}
+	e := historyEntry{spec: new(orchv1.RecoverySpec), observedEnd: now}
 	if !w.GetSpec().MessageIs(e.spec) || w.GetSpec().UnmarshalTo(e.spec) != nil {
 		e.spec = nil
 	}
-	// What is new in a later book has ended just now. Of what a first book has only the clock of who wrote it tells.
-	if latest := w.GetUpdatedAt().AsTime().Add(MaxSkew); before == nil && latest.Before(now) {
-		e.over = latest
+	// A record that is new since the previous History has just ended. On the first read, only the writer's timestamp is available.
+	if latest := w.GetUpdatedAt().AsTime().Add(MaxHistorySkew); before == nil && latest.Before(now) {
+		e.observedEnd = latest
 	}
-	b.read[at] = e
+	b.decoded[at] = e
 	return e
 }
 
-func (b *Book) page(name string) *page {
+func (b *History) shard(name string) *shardHistory {
 	if b.shards[name] == nil {
-		b.shards[name] = new(page)
+		b.shards[name] = new(shardHistory)
 	}
 	return b.shards[name]
 }
 
-// outcome is how a recovery went. One that ran out of time though no step of it has failed was held up by others, as when the topology was away, and says nothing of the shard.
+// outcome classifies how a recovery ended. One that timed out without a step error counts as canceled. Something external, such as a topology outage, delayed it, which is no evidence about the shard.
 func outcome(w *workflowv1.Workflow) recovery.Outcome {
 	switch w.GetState() {
 	case workflowv1.State_STATE_DONE:
@@ -157,7 +151,7 @@ func outcome(w *workflowv1.Workflow) recovery.Outcome {
 	case workflowv1.State_STATE_CANCELLED:
 		return recovery.Cancelled
 	}
-	if _, needless := workflow.Facts(w.GetFacts()).Text(recovery.Needless); needless {
+	if _, unneeded := workflow.Facts(w.GetFacts()).Text(recovery.FactUnneeded); unneeded {
 		return recovery.Unneeded
 	}
 	if steps := w.GetOperation().GetSteps(); len(steps) > 0 && !slices.ContainsFunc(steps, func(s *workflowv1.Step) bool { return s.GetLastError() != "" }) {
@@ -166,59 +160,59 @@ func outcome(w *workflowv1.Workflow) recovery.Outcome {
 	return recovery.Failed
 }
 
-// Running is the id of the recovery of a shard that is under way; empty if none is.
-func (b *Book) Running(keyspace, shard string) string {
-	if p := b.shards[path(keyspace, shard)]; p != nil {
+// Running returns the ID of the shard's running recovery, or "" if there is none.
+func (b *History) Running(keyspace, shard string) string {
+	if p := b.shards[shardPath(keyspace, shard)]; p != nil {
 		return p.running
 	}
 	return ""
 }
 
-// Copying are the workflows that replace the data of tablets, by alias. The map must not be changed.
-func (b *Book) Copying() map[string]string { return b.copying }
+// Copying returns the workflows that are replacing tablet data, by tablet alias. The caller must not modify the map.
+func (b *History) Copying() map[string]string { return b.copying }
 
-// Vetoed has, by finding, when this node last saw that a hook refuses its recovery. The map must not be changed.
-func (b *Book) Vetoed(keyspace, shard string) map[string]time.Time {
-	if p := b.shards[path(keyspace, shard)]; p != nil {
+// Vetoed returns, by finding key, when this node last saw a hook's veto. The caller must not modify the map.
+func (b *History) Vetoed(keyspace, shard string) map[string]time.Time {
+	if p := b.shards[shardPath(keyspace, shard)]; p != nil {
 		return p.vetoed
 	}
 	return nil
 }
 
-// Past are the recoveries of a shard that have ended. What a person has looked at since is cleared.
-func (b *Book) Past(keyspace, shard string, policy *orchv1.Policy) []recovery.Past {
-	p := b.shards[path(keyspace, shard)]
+// Past returns the finished recoveries of a shard and marks those that an operator has acknowledged.
+func (b *History) Past(keyspace, shard string, rec *orchv1.Policy) []recovery.Attempt {
+	p := b.shards[shardPath(keyspace, shard)]
 	if p == nil {
 		return nil
 	}
 	out := slices.Clone(p.past)
 	for i := range out {
-		out[i].Cleared = policies.Cleared(policy, keyspace, shard, out[i].Order, out[i].Ended)
+		out[i].Acknowledged = policies.Acknowledged(rec, keyspace, shard, out[i].Order, out[i].Ended)
 	}
 	return out
 }
 
-// Ended are the outcomes of recoveries by their cures: what this book has of them more than the one before, and since.
-func (b *Book) Ended(before *Book) map[analysis.Recovery][]recovery.Outcome {
+// Ended returns the outcomes, by action, of the recoveries that have finished since the History before.
+func (b *History) Ended(before *History) map[analysis.Recovery][]recovery.Outcome {
 	out := map[analysis.Recovery][]recovery.Outcome{}
 	for name, p := range b.shards {
-		var old []recovery.Past
+		var old []recovery.Attempt
 		if q := before.shards[name]; q != nil {
 			old = q.past
 		}
 		for _, past := range p.past {
-			if !slices.ContainsFunc(old, func(o recovery.Past) bool { return o.Order == past.Order }) {
-				out[past.Cure] = append(out[past.Cure], past.Outcome)
+			if !slices.ContainsFunc(old, func(o recovery.Attempt) bool { return o.Order == past.Order }) {
+				out[past.Action] = append(out[past.Action], past.Outcome)
 			}
 		}
 	}
 	return out
 }
 
-// Changed lists the shards, as KEYSPACE/SHARD, of which two books say something else about what is under way or has ended.
-func (b *Book) Changed(before *Book) []string {
+// Changed returns the shards, as KEYSPACE/SHARD, whose running or finished recoveries differ between the two histories.
+func (b *History) Changed(before *History) []string {
 	names := map[string]bool{}
-	for _, pair := range [][2]*Book{{b, before}, {before, b}} {
+	for _, pair := range [][2]*History{{b, before}, {before, b}} {
 		for name, p := range pair[0].shards {
 			q := pair[1].shards[name]
 			if q == nil || q.running != p.running || len(q.past) != len(p.past) {
@@ -229,21 +223,21 @@ func (b *Book) Changed(before *Book) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Policy is what people have decided, as package recovery takes it. An entry that does not say what it is about is of the cluster.
-func Policy(rec *orchv1.Policy) recovery.Policy {
+// FromRecord converts the policy record to the form that package recovery uses. An entry without a scope applies to the whole cluster.
+func FromRecord(rec *orchv1.Policy) recovery.Policy {
 	var p recovery.Policy
 	for _, m := range rec.GetModes() {
-		p.Modes = append(p.Modes, recovery.Mode{Scope: scope(m.GetScope()), Observe: m.GetObserve(), By: m.GetBy()})
+		p.Modes = append(p.Modes, recovery.Mode{Scope: scopeFromRecord(m.GetScope()), Observe: m.GetObserve(), By: m.GetBy()})
 	}
 	for _, w := range rec.GetWindows() {
 		p.Windows = append(p.Windows, recovery.Window{
-			Scope: scope(w.GetScope()), Freeze: w.GetFreeze(), ID: w.GetId(), Owner: w.GetOwner(), Reason: w.GetReason(),
+			Scope: scopeFromRecord(w.GetScope()), Freeze: w.GetFreeze(), ID: w.GetId(), Owner: w.GetOwner(), Reason: w.GetReason(),
 			Until: w.GetUntil().AsTime(),
 		})
 	}
 	return p
 }
 
-func scope(s *orchv1.Scope) recovery.Scope {
+func scopeFromRecord(s *orchv1.Scope) recovery.Scope {
 	return recovery.Scope{Keyspace: s.GetKeyspace(), Shard: s.GetShard()}
 }

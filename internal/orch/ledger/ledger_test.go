@@ -21,10 +21,10 @@ import (
 
 var start = time.Unix(1_800_000_000, 0).UTC()
 
-// at is a time in seconds after the start.
+// at returns the time that is the given number of seconds after start.
 func at(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
 
-// ended is a workflow that is over.
+// ended returns the record of a finished workflow.
 func ended(t *testing.T, kind string, state workflowv1.State, seconds int, spec proto.Message) *workflowv1.Workflow {
 	t.Helper()
 	packed, err := anypb.New(spec)
@@ -37,7 +37,7 @@ func ended(t *testing.T, kind string, state workflowv1.State, seconds int, spec 
 	}
 }
 
-// inOrder gives records revisions from 1.
+// inOrder assigns revisions to the records, starting at 1.
 func inOrder(list ...*workflowv1.Workflow) []topo.Finished {
 	var out []topo.Finished
 	for i, w := range list {
@@ -52,13 +52,13 @@ func spec(shard, cause string) *orchv1.RecoverySpec {
 	}
 }
 
-func TestBook(t *testing.T) {
+func TestHistory(t *testing.T) {
 	const done, failed, cancelled, declined = workflowv1.State_STATE_DONE, workflowv1.State_STATE_FAILED, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_DECLINED
 	unreadable := ended(t, "rejoin", failed, 9, spec("0", "x"))
 	unreadable.Spec.Value = []byte{0xff}
 	v := &topo.WorkflowsView{
 		Claims: map[string]string{
-			ledger.Claim("shop", "0"): "shop.now", "tables of shop": "shop.other", ledger.Claims(analysis.Copy, "shop", "-80", "a-2")[0]: "shop.copy",
+			ledger.ShardClaim("shop", "0"): "shop.now", "tables of shop": "shop.other", ledger.RecoveryClaims(analysis.Copy, "shop", "-80", "a-2")[0]: "shop.copy",
 		},
 		Finished: inOrder(
 			ended(t, "emergency_reparent", failed, 10, spec("0", "primary_server_dead")),
@@ -70,86 +70,86 @@ func TestBook(t *testing.T) {
 			unreadable,
 		),
 	}
-	b := ledger.Read(v, nil, at(70))
+	b := ledger.ReadHistory(v, nil, at(70))
 	if got := b.Running("shop", "0"); got != "shop.now" {
 		t.Errorf("running: %q", got)
 	}
 	if got := b.Running("shop", "-80"); got != "" {
-		t.Errorf("nothing runs in -80 but a copy, which is not the shard's business: %q", got)
+		t.Errorf("a clone must not count as the shard's running recovery, got %q", got)
 	}
 	if got := b.Copying(); len(got) != 1 || got["a-2"] != "shop.copy" {
-		t.Errorf("copied are %v", got)
+		t.Errorf("Copying() = %v", got)
 	}
-	if got := ledger.Claims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 || got[0] != ledger.Claim("shop", "0") {
+	if got := ledger.RecoveryClaims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 || got[0] != ledger.ShardClaim("shop", "0") {
 		t.Errorf("a repair claims %v", got)
 	}
-	policy := &orchv1.Policy{Clearances: []*orchv1.Clearance{
+	rec := &orchv1.Policy{Clearances: []*orchv1.Clearance{
 		{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.New(at(15))},
 		{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(at(99))},
 	}}
-	past := func(code, cure string, seconds int, o recovery.Outcome, cleared bool) recovery.Past {
-		return recovery.Past{
-			Cause: analysis.Code(code), Cure: analysis.Recovery(cure), Tablet: "a-1", Term: 7, Order: int64(seconds / 10), Ended: at(seconds), Over: at(70), Outcome: o, Cleared: cleared, Evidence: []string{"a-2 answers"},
+	past := func(code, action string, seconds int, o recovery.Outcome, acknowledged bool) recovery.Attempt {
+		return recovery.Attempt{
+			Cause: analysis.Code(code), Action: analysis.Recovery(action), Tablet: "a-1", Term: 7, Order: int64(seconds / 10), Ended: at(seconds), ObservedEnd: at(70), Outcome: o, Acknowledged: acknowledged, Evidence: []string{"a-2 answers"},
 		}
 	}
-	want := []recovery.Past{
+	want := []recovery.Attempt{
 		past("primary_server_dead", "emergency_reparent", 10, recovery.Failed, true),
 		past("primary_server_dead", "emergency_reparent", 20, recovery.Done, false),
 		past("type_mismatch", "set_type", 30, recovery.Cancelled, false),
 	}
-	if got := b.Past("shop", "0", policy); !reflect.DeepEqual(got, want) {
+	if got := b.Past("shop", "0", rec); !reflect.DeepEqual(got, want) {
 		t.Errorf("past:\n%+v\nwant\n%+v", got, want)
 	}
-	if got := b.Past("shop", "0", nil); got[0].Cleared {
-		t.Error("what was cleared in an answer stays so in the book")
+	if got := b.Past("shop", "0", nil); got[0].Acknowledged {
+		t.Error("Past modified the history's acknowledgements")
 	}
-	if got := b.Past("shop", "80-", policy); len(got) != 0 {
+	if got := b.Past("shop", "80-", rec); len(got) != 0 {
 		t.Errorf("a shard without recoveries has some: %+v", got)
 	}
 }
 
-// TestHeldUp: a recovery whose time was over though none of its steps has failed is no failure.
-func TestHeldUp(t *testing.T) {
-	for text, want := range map[string]recovery.Outcome{"": recovery.Cancelled, "nobody answers": recovery.Failed} {
+// TestTimeoutWithoutStepErrorIsNotFailure checks that a recovery that times out without a step error counts as canceled.
+func TestTimeoutWithoutStepErrorIsNotFailure(t *testing.T) {
+	for text, want := range map[string]recovery.Outcome{"": recovery.Cancelled, "no response": recovery.Failed} {
 		w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
 		w.Operation = &workflowv1.Operation{Steps: []*workflowv1.Step{{Name: proto.String("survey")}, {Name: proto.String("revoke")}}}
 		if text != "" {
 			w.Operation.Steps[1].LastError = &text
 		}
-		past := ledger.Read(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
+		past := ledger.ReadHistory(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
 		if len(past) != 1 || past[0].Outcome != want {
 			t.Errorf("%q: %+v, want outcome %v", text, past, want)
 		}
 	}
 }
 
-// TestNeedless: an emergency whose primary takes writes again is no failure, though it replaces nobody.
-func TestNeedless(t *testing.T) {
+// TestUnneededOutcome checks that an emergency reparent does not count as failed if it stopped because the primary recovered.
+func TestUnneededOutcome(t *testing.T) {
 	w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
-	w.Facts = workflow.Facts{recovery.Needless: workflow.Text("a-1 takes writes again")}
-	past := ledger.Read(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
+	w.Facts = workflow.Facts{recovery.FactUnneeded: workflow.Text("a-1 takes writes again")}
+	past := ledger.ReadHistory(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
 	if len(past) != 1 || past[0].Outcome != recovery.Unneeded {
-		t.Errorf("it is kept as %+v", past)
+		t.Errorf("past = %+v", past)
 	}
 }
 
-// TestUnheard: of an emergency that failed it is kept who did not answer it.
-func TestUnheard(t *testing.T) {
+// TestUnresponsiveReplicasRecorded checks that the history lists the replicas that did not respond to a failed emergency reparent.
+func TestUnresponsiveReplicasRecorded(t *testing.T) {
 	w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
-	w.Facts = workflow.Facts{recovery.Unheard: workflow.Texts([]string{"a-2"})}
-	past := ledger.Read(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
-	if len(past) != 1 || !slices.Equal(past[0].Unheard, []string{"a-2"}) {
-		t.Errorf("it is kept as %+v", past)
+	w.Facts = workflow.Facts{recovery.FactUnresponsive: workflow.Texts([]string{"a-2"})}
+	past := ledger.ReadHistory(&topo.WorkflowsView{Finished: inOrder(w)}, nil, at(20)).Past("shop", "0", nil)
+	if len(past) != 1 || !slices.Equal(past[0].Unresponsive, []string{"a-2"}) {
+		t.Errorf("past = %+v", past)
 	}
 }
 
-// TestVetoed: of what was not begun the refusals of hooks are known, and since when.
+// TestVetoed checks that the history reports the declined recoveries that a hook vetoed, with the time.
 func TestVetoed(t *testing.T) {
 	refused := ended(t, "set_type", workflowv1.State_STATE_DECLINED, 10, spec("0", "type_mismatch"))
-	refused.Id = proto.String(ledger.NotBegun("shop", "0", analysis.SetType, "type_mismatch@a-1", recovery.ByHook))
+	refused.Id = proto.String(ledger.DeclinedID("shop", "0", analysis.SetType, "type_mismatch@a-1", recovery.ByHook))
 	other := ended(t, "set_type", workflowv1.State_STATE_DECLINED, 20, spec("0", "replica_stopped"))
-	other.Id = proto.String(ledger.NotBegun("shop", "0", analysis.SetType, "replica_stopped@a-1", recovery.ByMode))
-	b := ledger.Read(&topo.WorkflowsView{Finished: inOrder(refused, other)}, nil, at(70))
+	other.Id = proto.String(ledger.DeclinedID("shop", "0", analysis.SetType, "replica_stopped@a-1", recovery.ByMode))
+	b := ledger.ReadHistory(&topo.WorkflowsView{Finished: inOrder(refused, other)}, nil, at(70))
 	if got := b.Vetoed("shop", "0"); !reflect.DeepEqual(got, map[string]time.Time{"type_mismatch@a-1": at(70)}) {
 		t.Errorf("refused by hooks: %v", got)
 	}
@@ -158,20 +158,20 @@ func TestVetoed(t *testing.T) {
 	}
 }
 
-// TestChanges: what is new in a book is told by shard, and counted once.
-func TestChanges(t *testing.T) {
+// TestHistoryChanges checks that changes are reported per shard and that each outcome is counted once.
+func TestHistoryChanges(t *testing.T) {
 	first := &topo.WorkflowsView{
-		Claims:   map[string]string{ledger.Claim("shop", "0"): "shop.now"},
+		Claims:   map[string]string{ledger.ShardClaim("shop", "0"): "shop.now"},
 		Finished: inOrder(ended(t, "set_type", workflowv1.State_STATE_DONE, 10, spec("-80", "type_mismatch"))),
 	}
-	a := ledger.Read(first, nil, start)
-	if got := ledger.Read(first, a, start).Changed(a); len(got) != 0 {
+	a := ledger.ReadHistory(first, nil, start)
+	if got := ledger.ReadHistory(first, a, start).Changed(a); len(got) != 0 {
 		t.Errorf("nothing has changed: %v", got)
 	}
 	second := &topo.WorkflowsView{Finished: append(first.Finished, topo.Finished{
 		Record: ended(t, "set_type", workflowv1.State_STATE_FAILED, 20, spec("80-", "type_mismatch")), Revision: 2,
 	})}
-	b := ledger.Read(second, a, start)
+	b := ledger.ReadHistory(second, a, start)
 	if got := b.Changed(a); !reflect.DeepEqual(got, []string{"shop/0", "shop/80-"}) {
 		t.Errorf("changed: %v", got)
 	}
@@ -180,41 +180,40 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-// TestClocks: when a recovery was over is told by the node's own clock, however far that is from the one of who wrote the end down. A node
-// that sees the end knows the time; one that starts later does not take it for longer ago than it is.
-func TestClocks(t *testing.T) {
+// TestEndTimeWithClockSkew checks that end times use the local clock, regardless of the writer's skew. A node that observes the end has the exact time. A node that starts later never overestimates the time since the end.
+func TestEndTimeWithClockSkew(t *testing.T) {
 	const ago = 3 * time.Minute
 	for _, skew := range []time.Duration{-10 * time.Minute, 0, 10 * time.Minute} {
 		w := ended(t, "set_type", workflowv1.State_STATE_FAILED, 0, spec("0", "type_mismatch"))
 		w.UpdatedAt = timestamppb.New(start.Add(skew))
 		with := &topo.WorkflowsView{Finished: inOrder(w)}
-		over := func(b *ledger.Book) time.Time { return b.Past("shop", "0", nil)[0].Over }
+		observedEnd := func(b *ledger.History) time.Time { return b.Past("shop", "0", nil)[0].ObservedEnd }
 
-		seen := ledger.Read(with, ledger.Read(&topo.WorkflowsView{}, nil, start.Add(-time.Hour)), start)
-		if later := ledger.Read(with, seen, start.Add(ago)); !over(seen).Equal(start) || !over(later).Equal(start) {
-			t.Errorf("clocks %s apart: who has seen the end takes it for %s after it, and later for %s", skew, over(seen).Sub(start), over(later).Sub(start))
+		seen := ledger.ReadHistory(with, ledger.ReadHistory(&topo.WorkflowsView{}, nil, start.Add(-time.Hour)), start)
+		if later := ledger.ReadHistory(with, seen, start.Add(ago)); !observedEnd(seen).Equal(start) || !observedEnd(later).Equal(start) {
+			t.Errorf("skew %s: the observed end is off by %s, and by %s on a later read", skew, observedEnd(seen).Sub(start), observedEnd(later).Sub(start))
 		}
-		fresh := over(ledger.Read(with, nil, start.Add(ago)))
+		fresh := observedEnd(ledger.ReadHistory(with, nil, start.Add(ago)))
 		if fresh.Before(start) || fresh.After(start.Add(ago)) {
-			t.Errorf("clocks %s apart: a node that starts %s after the end takes it for %s after it", skew, ago, fresh.Sub(start))
+			t.Errorf("skew %s: on a node started %s later, the end is off by %s", skew, ago, fresh.Sub(start))
 		}
-		if old := over(ledger.Read(with, nil, start.Add(time.Hour))); old.After(start.Add(skew + ledger.MaxSkew)) {
-			t.Errorf("clocks %s apart: an hour later the end is taken for %s after it", skew, old.Sub(start))
+		if old := observedEnd(ledger.ReadHistory(with, nil, start.Add(time.Hour))); old.After(start.Add(skew + ledger.MaxHistorySkew)) {
+			t.Errorf("skew %s: an hour later, the end is off by %s", skew, old.Sub(start))
 		}
 	}
 }
 
-func TestClaim(t *testing.T) {
-	if shard, ok := ledger.Claimed(ledger.Claim("shop", "-80")); !ok || shard != "shop/-80" {
+func TestShardClaim(t *testing.T) {
+	if shard, ok := ledger.ParseShardClaim(ledger.ShardClaim("shop", "-80")); !ok || shard != "shop/-80" {
 		t.Errorf("%q, %v", shard, ok)
 	}
-	if _, ok := ledger.Claimed("tables of shop"); ok {
-		t.Error("another claim is taken for a recovery's")
+	if _, ok := ledger.ParseShardClaim("tables of shop"); ok {
+		t.Error("an unrelated claim was parsed as a recovery claim")
 	}
 }
 
-func TestPolicy(t *testing.T) {
-	got := ledger.Policy(&orchv1.Policy{
+func TestFromRecord(t *testing.T) {
+	got := ledger.FromRecord(&orchv1.Policy{
 		Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}, {Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("0")}}},
 		Windows: []*orchv1.Window{{
 			Scope: &orchv1.Scope{Keyspace: proto.String("shop")}, Freeze: proto.Bool(true), Owner: proto.String("bob"), Reason: proto.String("move"),

@@ -45,67 +45,67 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// bed is a loop over one shard that is made of observations, in a topology that can be away. It runs on a bubble's clock.
-type bed struct {
+// fixture runs an orchestrator over one simulated shard, with a topology that can be made unavailable. It uses the synctest clock.
+type fixture struct {
 	t     *testing.T
-	store *gate
+	store *outageStore
 	topo  *topo.Topo
-	loop  *loop.Loop
+	loop  *loop.Orchestrator
 	kill  func()
-	// log is what the loop wrote, in JSON; it may be read while the bubble is at rest.
+	// log holds the orchestrator's JSON log. Read it only while the synctest bubble is idle.
 	log bytes.Buffer
 
-	mu    sync.Mutex
-	shard *et.Shard
-	gone  bool
-	// elsewhere is why the loop's node does not act, patience how long it leaves what is due to the one that does.
-	elsewhere string
-	patience  time.Duration
-	begun     []run.Request
-	// writes counts how often something declined was written, or tried to be while lost makes that fail.
-	writes int
-	lost   bool
-	fired  []hooks.Event
-	tried  map[string]int
-	// answer is what a question to an agent brings to light; nil if nothing.
-	answer func(s *et.Shard, alias string)
-	// refuse makes begun recoveries fail.
-	refuse error
-	// ask is what happens before one is begun; nil if nothing.
-	ask func(run.Request) error
+	mu      sync.Mutex
+	shard   *et.Shard
+	deleted bool
+	// notOwnerReason and takeoverDelay are the results of CheckOwner.
+	notOwnerReason string
+	takeoverDelay  time.Duration
+	started        []run.Request
+	// writes counts the calls of Decline. They fail while failWrites is set.
+	writes     int
+	failWrites bool
+	fired      []hooks.Event
+	probes     map[string]int
+	// onPoll, if not nil, modifies the shard when an agent is polled.
+	onPoll func(s *et.Shard, alias string)
+	// startErr, if not nil, is returned for every recovery that is submitted.
+	startErr error
+	// onStart, if not nil, is called before a recovery is recorded.
+	onStart func(run.Request) error
 }
 
-// gate is a store that does not answer while it is away.
-type gate struct {
+// outageStore is a store whose reads block while it is down.
+type outageStore struct {
 	topo.Store
 	mu   sync.Mutex
-	away bool
+	down bool
 }
 
-func (g *gate) set(away bool) {
+func (g *outageStore) set(down bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.away = away
+	g.down = down
 }
 
-func (g *gate) Get(ctx context.Context, key string) (topo.KV, error) {
+func (g *outageStore) Get(ctx context.Context, key string) (topo.KV, error) {
 	g.mu.Lock()
-	away := g.away
+	down := g.down
 	g.mu.Unlock()
-	if away {
+	if down {
 		<-ctx.Done()
 		return topo.KV{}, ctx.Err()
 	}
 	return g.Store.Get(ctx, key)
 }
 
-// play runs a test on a bed with a healthy shard that has been watched for some seconds.
-func play(t *testing.T, test func(b *bed)) {
+// runFixture runs test on a fixture whose healthy shard has been watched for a few seconds.
+func runFixture(t *testing.T, test func(b *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBed(t)
+		b := newFixture(t)
 		b.start()
-		defer func() { b.kill() }() // the one that runs then
-		b.after(5 * time.Second)
+		defer func() { b.kill() }() // the test may replace b.kill
+		b.advance(5 * time.Second)
 		if n := len(b.recoveries()); n != 0 {
 			t.Fatalf("%d recoveries of a healthy shard", n)
 		}
@@ -113,8 +113,8 @@ func play(t *testing.T, test func(b *bed)) {
 	})
 }
 
-func newBed(t *testing.T) *bed {
-	b := &bed{t: t, store: &gate{Store: mem.New()}, shard: et.New("mysql"), tried: map[string]int{}}
+func newFixture(t *testing.T) *fixture {
+	b := &fixture{t: t, store: &outageStore{Store: mem.New()}, shard: et.New("mysql"), probes: map[string]int{}}
 	t.Cleanup(func() { b.store.Store.Close() })
 	b.topo = topo.New(b.store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil)))
 	ctx := t.Context()
@@ -133,18 +133,18 @@ func newBed(t *testing.T) *bed {
 	return b
 }
 
-func (b *bed) must(err error) {
+func (b *fixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-// start starts a loop that knows nothing.
-func (b *bed) start() {
+// start starts a new orchestrator with no state.
+func (b *fixture) start() {
 	var err error
 	b.loop, err = loop.New(loop.Config{
-		Name: "c1", Release: "0.2.0", Topo: b.topo, Fleet: b, Share: b, Workflows: b, Journal: b, Servers: b, Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
+		Name: "c1", Release: "0.2.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b, Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
 	})
 	b.must(err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -153,21 +153,21 @@ func (b *bed) start() {
 	b.kill = func() { cancel(); <-done }
 }
 
-// after lets time pass and everything come to rest.
-func (b *bed) after(d time.Duration) {
+// advance advances time by d and waits until all goroutines are idle.
+func (b *fixture) advance(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
 }
 
-// locked lets a test look at the bed, or change what it does, beside the loop.
-func (b *bed) locked(f func()) {
+// locked runs f under the fixture's mutex.
+func (b *fixture) locked(f func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	f()
 }
 
-// change lets something happen to the shard, of which the loop is told.
-func (b *bed) change(f func(s *et.Shard)) {
+// change modifies the shard and notifies the orchestrator.
+func (b *fixture) change(f func(s *et.Shard)) {
 	b.mu.Lock()
 	f(b.shard)
 	b.mu.Unlock()
@@ -176,20 +176,20 @@ func (b *bed) change(f func(s *et.Shard)) {
 	}
 }
 
-// recoveries are those that were begun, by kind; it forgets them.
-func (b *bed) recoveries() []run.Request {
+// recoveries returns and clears the list of started recoveries.
+func (b *fixture) recoveries() []run.Request {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	out := b.begun
-	b.begun = nil
+	out := b.started
+	b.started = nil
 	return out
 }
 
-// Keyspaces implements loop.Fleet.
-func (b *bed) Keyspaces() map[string]*topo.KeyspaceView {
+// Keyspaces implements orch.Fleet.
+func (b *fixture) Keyspaces() map[string]*topo.KeyspaceView {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.gone {
+	if b.deleted {
 		return nil
 	}
 	v := &topo.KeyspaceView{Name: "shop", Record: b.shard.Keyspace, Shards: map[string]*topov1.Shard{"0": b.shard.Shard}, Tablets: map[string]*topov1.Tablet{}}
@@ -199,8 +199,8 @@ func (b *bed) Keyspaces() map[string]*topo.KeyspaceView {
 	return map[string]*topo.KeyspaceView{"shop": v}
 }
 
-// Observe implements loop.Fleet: whoever lives has reported just now.
-func (b *bed) Observe(t *topov1.Tablet) evidence.Observation {
+// Observe implements orch.Fleet. Reports from live agents are always fresh.
+func (b *fixture) Observe(t *topov1.Tablet) evidence.Observation {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.shard.Tick(time.Since(b.shard.Now))
@@ -209,54 +209,54 @@ func (b *bed) Observe(t *topov1.Tablet) evidence.Observation {
 	return o
 }
 
-// Ask implements loop.Fleet.
-func (b *bed) Ask(_ context.Context, t *topov1.Tablet) {
+// Poll implements orch.Fleet.
+func (b *fixture) Poll(_ context.Context, t *topov1.Tablet) {
 	b.mu.Lock()
-	answer := b.answer
+	onPoll := b.onPoll
 	b.mu.Unlock()
-	if answer != nil {
-		b.change(func(s *et.Shard) { answer(s, t.GetAlias()) })
+	if onPoll != nil {
+		b.change(func(s *et.Shard) { onPoll(s, t.GetAlias()) })
 	}
 }
 
-// Elsewhere implements loop.Share.
-func (b *bed) Elsewhere(string) (string, time.Duration) {
+// CheckOwner implements orch.Ownership.
+func (b *fixture) CheckOwner(string) (string, time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.elsewhere, b.patience
+	return b.notOwnerReason, b.takeoverDelay
 }
 
-// Try implements loop.Servers.
-func (b *bed) Try(_ context.Context, t *topov1.Tablet) error {
+// Probe implements orch.ServerProber.
+func (b *fixture) Probe(_ context.Context, t *topov1.Tablet) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.tried[t.GetAlias()]++
+	b.probes[t.GetAlias()]++
 	c, _ := b.shard.Servers[t.GetAlias()].Get()
-	switch c.Standing {
+	switch c.Reachability {
 	case evidence.Refused:
 		return syscall.ECONNREFUSED
 	case evidence.Silent:
-		return errors.New("nothing came")
+		return errors.New("no response")
 	}
 	return nil
 }
 
-// Fire implements loop.Hooks.
-func (b *bed) Fire(_ context.Context, e hooks.Event) {
+// Fire implements orch.Hooks.
+func (b *fixture) Fire(_ context.Context, e hooks.Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.fired = append(b.fired, e)
 }
 
-// Begin implements loop.Workflows: the workflow is recorded, and stays open until end.
-func (b *bed) Begin(ctx context.Context, req run.Request) (*workflowv1.Workflow, error) {
+// Begin implements orch.Workflows. It records the workflow, which keeps running until the test calls end.
+func (b *fixture) Begin(ctx context.Context, req run.Request) (*workflowv1.Workflow, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.refuse != nil {
-		return nil, b.refuse
+	if b.startErr != nil {
+		return nil, b.startErr
 	}
-	if b.ask != nil {
-		if err := b.ask(req); err != nil {
+	if b.onStart != nil {
+		if err := b.onStart(req); err != nil {
 			return nil, err
 		}
 	}
@@ -265,11 +265,11 @@ func (b *bed) Begin(ctx context.Context, req run.Request) (*workflowv1.Workflow,
 	if _, err := b.topo.CreateWorkflow(ctx, w); err != nil {
 		return nil, err
 	}
-	b.begun = append(b.begun, req)
+	b.started = append(b.started, req)
 	return w, nil
 }
 
-func (b *bed) record(id, kind string, spec proto.Message) *workflowv1.Workflow {
+func (b *fixture) record(id, kind string, spec proto.Message) *workflowv1.Workflow {
 	packed, err := anypb.New(spec)
 	if err != nil {
 		b.t.Error(err)
@@ -279,7 +279,7 @@ func (b *bed) record(id, kind string, spec proto.Message) *workflowv1.Workflow {
 }
 
 // end ends a recovery.
-func (b *bed) end(id string, state workflowv1.State) {
+func (b *fixture) end(id string, state workflowv1.State) {
 	b.t.Helper()
 	w, rev, err := b.topo.Workflow(b.t.Context(), id)
 	b.must(err)
@@ -288,28 +288,28 @@ func (b *bed) end(id string, state workflowv1.State) {
 	b.must(err)
 }
 
-// Decline implements loop.Journal.
-func (b *bed) Decline(ctx context.Context, p workflow.Plan, times uint32) error {
+// Decline implements orch.Journal.
+func (b *fixture) Decline(ctx context.Context, p workflow.Plan, times uint32) error {
 	b.mu.Lock()
 	b.writes++
-	lost := b.lost
+	fail := b.failWrites
 	b.mu.Unlock()
-	if lost {
-		return errors.New("the topology is away")
+	if fail {
+		return errors.New("the topology is unavailable")
 	}
 	return run.NewJournal(b.topo, slog.New(slog.DiscardHandler)).Decline(ctx, p, times)
 }
 
-// writtenDown are the recoveries that were declined, those that were first declined last first.
-func (b *bed) writtenDown() []*workflowv1.Workflow {
+// declined returns the records of declined recoveries, newest first.
+func (b *fixture) declined() []*workflowv1.Workflow {
 	b.t.Helper()
 	all, err := run.NewJournal(b.topo, slog.New(slog.DiscardHandler)).List(b.t.Context(), run.Filter{Finished: true})
 	b.must(err)
 	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool { return w.GetState() != workflowv1.State_STATE_DECLINED })
 }
 
-// policy sets what people have decided.
-func (b *bed) policy(p *orchv1.Policy) {
+// setPolicy replaces the policy record.
+func (b *fixture) setPolicy(p *orchv1.Policy) {
 	b.t.Helper()
 	b.must(b.topo.UpdatePolicy(b.t.Context(), func(rec *orchv1.Policy) error {
 		proto.Reset(rec)

@@ -28,75 +28,74 @@ import (
 )
 
 const (
-	// beginTime bounds asking the hooks and writing down a recovery. What has not come through by then is decided anew. Writing alone gets no longer than
-	// records are believed.
-	beginTime = 30 * time.Second
-	// idTries is how often an id is made anew because another recovery of the keyspace began in the same microsecond.
-	idTries = 4
+	// startTimeout limits calling the hooks and recording a recovery. After a timeout, the decision is made again. The write itself is limited to evidence.RecordsMaxAge.
+	startTimeout = 30 * time.Second
+	// maxIDAttempts limits the retries after an ID collision, which occurs when two recoveries in a keyspace start in the same microsecond.
+	maxIDAttempts = 4
 )
 
-// begin has a recovery written down and performed. It does not wait for that: the shard is looked at meanwhile.
-func (w *watcher) begin(ctx context.Context, wg *sync.WaitGroup, in decision.Input, a decision.Actions) {
+// startRecovery submits a recovery workflow in the background, so that analysis of the shard continues.
+func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in decision.Input, a decision.Actions) {
 	w.mu.Lock()
-	w.beginning = true
+	w.starting = true
 	w.mu.Unlock()
 	req := w.request(in, a)
 	wg.Go(func() {
-		attempt, cancel := context.WithTimeout(ctx, beginTime)
+		attempt, cancel := context.WithTimeout(ctx, startTimeout)
 		defer cancel()
 		var err error
-		for range idTries {
+		for range maxIDAttempts {
 			req.ID = run.NewID(w.keyspace, strings.ReplaceAll(req.Kind, "_", "-"), time.Now())
-			if _, err = w.loop.cfg.Workflows.Begin(attempt, req); !isCode(err, errcode.RecordExists) {
+			if _, err = w.orch.cfg.Workflows.Begin(attempt, req); !isCode(err, errcode.RecordExists) {
 				break
 			}
 		}
 		w.mu.Lock()
-		w.beginning = false
-		w.attempts[a.Begin.Key()] = attemptToBegin{err: err, at: time.Now()}
-		maps.DeleteFunc(w.attempts, func(_ string, last attemptToBegin) bool { return time.Since(last.at) > refusedFor })
+		w.starting = false
+		w.attempts[a.Start.Key()] = startAttempt{err: err, at: time.Now()}
+		maps.DeleteFunc(w.attempts, func(_ string, last startAttempt) bool { return time.Since(last.at) > startFailureTTL })
 		w.mu.Unlock()
-		w.stir()
-		attrs := []slog.Attr{slog.String("workflow", req.ID), slog.String("cure", req.Kind), slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Begin.Tablet),
+		w.wake()
+		attrs := []slog.Attr{slog.String("workflow", req.ID), slog.String("cure", req.Kind), slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
 			slog.String("why", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence))}
 		if err != nil {
 			if ctx.Err() == nil {
-				obs.Warn(ctx, w.log, eventNotBegun, append(attrs, obs.Err(err))...)
+				obs.Warn(ctx, w.log, eventStartFailed, append(attrs, obs.Err(err))...)
 			}
 			return
 		}
-		w.loop.metrics.begun.WithLabelValues(req.Kind).Inc()
-		obs.Warn(ctx, w.log, eventBegun, attrs...)
+		w.orch.metrics.started.WithLabelValues(req.Kind).Inc()
+		obs.Warn(ctx, w.log, eventStarted, attrs...)
 	})
 }
 
-// stillWanted says why a recovery must not begin any more: the hooks may have taken their time, and people or the shard have thought better of it.
-func (w *watcher) stillWanted(finding string) error {
-	all := w.look().Findings
-	i := slices.IndexFunc(all, func(d decision.Decided) bool { return d.Key() == finding && d.Verdict == analysis.Repair })
+// recheck returns an error if the recovery should no longer start. The shard or the policy may have changed while the hooks ran.
+func (w *watcher) recheck(finding string) error {
+	all := w.latestView().Findings
+	i := slices.IndexFunc(all, func(d decision.Decided) bool { return d.Key() == finding && d.Status == analysis.Repair })
 	switch {
 	case i < 0:
-		return errors.New("what it was for is no longer so, or no longer certain")
-	case all[i].Ruling.By != recovery.None:
-		return errors.New(all[i].Ruling.Why)
+		return errors.New("the finding has cleared or is no longer certain")
+	case all[i].Decision.BlockedBy != recovery.NotBlocked:
+		return errors.New(all[i].Decision.Reason)
 	}
 	return nil
 }
 
-// attemptToBegin is what became of the last try to begin the recovery of a finding.
-type attemptToBegin struct {
-	// err is nil if it was begun.
+// startAttempt is the result of the last attempt to start the recovery for a finding.
+type startAttempt struct {
+	// err is nil if the recovery started.
 	err error
 	at  time.Time
 }
 
-func (w *watcher) lastAttempt(finding string) attemptToBegin {
+func (w *watcher) lastAttempt(finding string) startAttempt {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.attempts[finding]
 }
 
-// refused has, by finding, when its recovery could not be begun; w.mu is held.
+// refused returns, by finding key, when a recovery last failed to start. The caller must hold w.mu.
 func (w *watcher) refused() map[string]time.Time {
 	out := map[string]time.Time{}
 	for finding, last := range w.attempts {
@@ -112,29 +111,29 @@ func isCode(err error, code errcode.Code) bool {
 	return ok && e.Code() == code
 }
 
-// request is the recovery as a workflow; it has no id yet.
+// request builds the workflow request for a recovery. The caller sets the ID.
 func (w *watcher) request(in decision.Input, a decision.Actions) run.Request {
-	b := a.Begin
+	b := a.Start
 	return run.Request{
-		Kind: string(b.Cure), Title: fmt.Sprintf("%s of %s: %s", b.Cure, w.subject(b.Finding), b.Says),
+		Kind: string(b.Action), Title: fmt.Sprintf("%s of %s: %s", b.Action, w.subject(b.Finding), b.Description),
 		Spec:   w.spec(in, b.Finding, b.Statements),
-		Claims: ledger.Claims(b.Cure, w.keyspace, w.shard, b.Tablet),
+		Claims: ledger.RecoveryClaims(b.Action, w.keyspace, w.shard, b.Tablet),
 		Evidence: w.evidence(b.Decided, a.Findings,
-			fmt.Sprintf("%s, because %s; %s", b.Cure, b.Says, b.Ruling.Why)),
-		By:     "orchestrator on " + w.loop.cfg.Name,
-		Within: evidence.RecordsMaxAge, Still: func() error { return w.stillWanted(b.Key()) },
+			fmt.Sprintf("%s, because %s; %s", b.Action, b.Description, b.Decision.Reason)),
+		By:            "orchestrator on " + w.orch.cfg.Name,
+		CreateTimeout: evidence.RecordsMaxAge, Precondition: func() error { return w.recheck(b.Key()) },
 	}
 }
 
-// subject is what a finding is about, in words.
+// subject returns the tablet alias or KEYSPACE/SHARD that a finding concerns.
 func (w *watcher) subject(f analysis.Finding) string {
-	if f.Scope == analysis.OfTablet {
+	if f.Scope == analysis.TabletScope {
 		return f.Tablet
 	}
 	return w.name
 }
 
-// spec is what a recovery is begun for, or was declined.
+// spec builds the spec of a started or declined recovery.
 func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []string) *orchv1.RecoverySpec {
 	s := &orchv1.RecoverySpec{
 		Keyspace: &w.keyspace, Shard: &w.shard, Term: proto.Uint64(in.Evidence.Shard.GetTerm()), Cause: proto.String(string(f.Code)), Statements: statements,
@@ -145,10 +144,10 @@ func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []strin
 	return s
 }
 
-// evidence is what was seen, by whom and when, which facts were unknown, and why nothing else was done.
+// evidence builds the journal evidence for a decision: the known facts with their sources and times, the unknown facts, and the rejected alternatives.
 func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided string) *workflowv1.Evidence {
 	e := &workflowv1.Evidence{Problem: proto.String(string(d.Code)), Scope: proto.String(w.subject(d.Finding)), Decision: &decided}
-	for _, u := range d.Used {
+	for _, u := range d.Facts {
 		if !u.Known {
 			e.Unknown = append(e.Unknown, u.String())
 			continue
@@ -160,11 +159,11 @@ func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided s
 		e.Observations = append(e.Observations, o)
 	}
 	for _, other := range all {
-		if other.Key() == d.Key() || other.Cure == analysis.NoRecovery || other.Verdict == analysis.Unclear {
+		if other.Key() == d.Key() || other.Action == analysis.NoRecovery || other.Status == analysis.Unclear {
 			continue
 		}
 		e.Alternatives = append(e.Alternatives, &workflowv1.Alternative{
-			What: proto.String(fmt.Sprintf("%s of %s for %s", other.Cure, w.subject(other.Finding), other.Code)), WhyNot: proto.String(other.Ruling.Why),
+			What: proto.String(fmt.Sprintf("%s of %s for %s", other.Action, w.subject(other.Finding), other.Code)), WhyNot: proto.String(other.Decision.Reason),
 		})
 	}
 	return e

@@ -22,46 +22,46 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// colleague is a control node that shares the bed's shard with others. One that is deaf reaches the topology, and no host of a tablet.
-type colleague struct {
-	*bed
+// peerNode is one of several control nodes that watch the fixture's shard. A partitioned node reaches the topology but no tablet host.
+type peerNode struct {
+	*fixture
 	*share.Member
-	deaf bool
-	loop *loop.Loop
+	partitioned bool
+	loop        *loop.Orchestrator
 }
 
-// Elsewhere implements loop.Share: it is the member's, not the bed's.
-func (c *colleague) Elsewhere(thing string) (string, time.Duration) { return c.Member.Elsewhere(thing) }
+// CheckOwner implements orch.Ownership with the Member instead of the fixture.
+func (c *peerNode) CheckOwner(key string) (string, time.Duration) { return c.Member.CheckOwner(key) }
 
-// Observe implements loop.Fleet.
-func (c *colleague) Observe(t *topov1.Tablet) evidence.Observation {
-	o := c.bed.Observe(t)
-	if c.deaf {
+// Observe implements orch.Fleet.
+func (c *peerNode) Observe(t *topov1.Tablet) evidence.Observation {
+	o := c.fixture.Observe(t)
+	if c.partitioned {
 		return evidence.Observation{Record: o.Record, Unreachable: "no route to host", Since: time.Now().Add(-5 * time.Second), TriedAt: time.Now()}
 	}
 	return o
 }
 
-// Try implements loop.Servers.
-func (c *colleague) Try(ctx context.Context, t *topov1.Tablet) error {
-	if c.deaf {
+// Probe implements orch.ServerProber.
+func (c *peerNode) Probe(ctx context.Context, t *topov1.Tablet) error {
+	if c.partitioned {
 		return errors.New("no route to host")
 	}
-	return c.bed.Try(ctx, t)
+	return c.fixture.Probe(ctx, t)
 }
 
-// together runs control nodes that share the bed's shard; the one that owns it is deaf if so wanted. It returns the owner and the other.
-func (b *bed) together(deaf bool) (owner, other *colleague, stop func()) {
+// startPeers runs two control nodes over the fixture's shard and optionally partitions the owner.
+func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop func()) {
 	names := []string{"c1", "c2"}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	for _, name := range names {
-		c := &colleague{bed: b, deaf: deaf && name == share.Owner(names, "shop/0")}
-		c.Member = share.NewMember(b.topo, &orchv1.ControlNode{Name: proto.String(name), Capabilities: &orchv1.Capabilities{Names: []string{share.Acts}}}, log)
+		c := &peerNode{fixture: b, partitioned: partitioned && name == share.Owner(names, "shop/0")}
+		c.Member = share.NewMember(b.topo, &orchv1.ControlNode{Name: proto.String(name), Capabilities: &orchv1.Capabilities{Names: []string{share.CapabilityOrchestrator}}}, log)
 		var err error
 		c.loop, err = loop.New(loop.Config{
-			Name: name, Release: "0.2.0", Topo: b.topo, Fleet: c, Share: c, Workflows: b, Journal: b, Servers: c, Hooks: b, Log: log,
+			Name: name, Release: "0.2.0", Topo: b.topo, Fleet: c, Ownership: c, Workflows: b, Journal: b, Servers: c, Hooks: b, Log: log,
 		})
 		b.must(err)
 		wg.Go(func() { c.Run(ctx) })
@@ -75,65 +75,65 @@ func (b *bed) together(deaf bool) (owner, other *colleague, stop func()) {
 	return owner, other, func() { cancel(); wg.Wait() }
 }
 
-// TestDeafOwner: what the owner of a shard cannot see is dealt with by the other node, and what it can see by itself alone.
-func TestDeafOwner(t *testing.T) {
-	for name, deaf := range map[string]bool{"deaf": true, "well": false} {
+// TestPartitionedOwner checks that the other node recovers the shard if the owner is partitioned, and that only the owner does otherwise.
+func TestPartitionedOwner(t *testing.T) {
+	for name, partitioned := range map[string]bool{"partitioned": true, "healthy": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				b := newBed(t)
-				owner, other, stop := b.together(deaf)
+				b := newFixture(t)
+				owner, other, stop := b.startPeers(partitioned)
 				defer stop()
-				b.none(20 * time.Second)
-				b.change(dead)
-				if !deaf {
-					b.after(time.Second)
+				b.wantNone(20 * time.Second)
+				b.change(killPrimary)
+				if !partitioned {
+					b.advance(time.Second)
 					if got := b.recoveries(); len(got) != 1 || got[0].By != "orchestrator on "+owner.Name() {
-						t.Fatalf("begun: %+v, want one by %s", got, owner.Name())
+						t.Fatalf("started: %+v, want one by %s", got, owner.Name())
 					}
-					b.none(time.Minute)
+					b.wantNone(time.Minute)
 					return
 				}
-				b.none(share.Patience - 100*time.Millisecond)
+				b.wantNone(share.TakeoverDelay - 100*time.Millisecond)
 				v, _ := other.loop.Shard("shop", "0")
-				if len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || !strings.Contains(v.Findings[0].Ruling.Why, "control node "+owner.Name()+" acts upon it; if nothing has begun after 5s") {
-					t.Errorf("what the other node says: %+v", v.Findings)
+				if len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || !strings.Contains(v.Findings[0].Decision.Reason, "control node "+owner.Name()+" owns the shard; this node takes over if no recovery starts within 5s") {
+					t.Errorf("findings of the non-owner: %+v", v.Findings)
 				}
-				b.after(time.Second)
+				b.advance(time.Second)
 				got := b.recoveries()
-				if len(got) != 1 || got[0].Kind != "emergency_reparent" || got[0].By != "orchestrator on "+other.Name() || !strings.Contains(got[0].Evidence.GetDecision(), "has begun nothing for 5s") {
-					t.Fatalf("begun: %+v, want one by %s", got, other.Name())
+				if len(got) != 1 || got[0].Kind != "emergency_reparent" || got[0].By != "orchestrator on "+other.Name() || !strings.Contains(got[0].Evidence.GetDecision(), "has started no recovery for 5s") {
+					t.Fatalf("started: %+v, want one by %s", got, other.Name())
 				}
-				told := 0
+				notified := 0
 				b.locked(func() {
 					for _, e := range b.fired {
-						if e.Moment == hooks.Detected && e.Finding == "primary_server_dead" && *e.Will {
-							told++
+						if e.Moment == hooks.Detected && e.Finding == "primary_server_dead" && *e.WillRun {
+							notified++
 						}
 					}
 				})
-				if told != 1 {
-					t.Errorf("hooks were told %d times that it begins", told)
+				if notified != 1 {
+					t.Errorf("hooks were notified of the start %d times, want 1", notified)
 				}
-				b.none(time.Minute)
+				b.wantNone(time.Minute)
 			})
 		})
 	}
 }
 
-// TestInsteadInVain: what a node could not begin in the owner's place is written down, because the owner does not know of it.
-func TestInsteadInVain(t *testing.T) {
-	play(t, func(b *bed) {
+// TestFailedTakeoverIsRecorded checks that a non-owner records a takeover that failed to start, because the owner does not know about it.
+func TestFailedTakeoverIsRecorded(t *testing.T) {
+	runFixture(t, func(b *fixture) {
 		b.locked(func() {
-			b.elsewhere, b.patience, b.refuse = "control node c2 acts upon it", 5*time.Second, errors.New("no such kind")
+			b.notOwnerReason, b.takeoverDelay, b.startErr = "control node c2 owns the shard", 5*time.Second, errors.New("no such kind")
 		})
-		b.change(dead)
-		b.after(4 * time.Second)
-		if list := b.writtenDown(); len(list) != 0 {
-			t.Errorf("written down while it is left to the owner: %+v", list)
+		b.change(killPrimary)
+		b.advance(4 * time.Second)
+		if list := b.declined(); len(list) != 0 {
+			t.Errorf("recorded before the takeover delay passed: %+v", list)
 		}
-		b.after(30 * time.Second)
-		if list := b.writtenDown(); len(list) != 1 || !strings.Contains(list[0].GetEvidence().GetDecision(), "it could not be begun: no such kind") {
-			t.Errorf("written down: %+v", list)
+		b.advance(30 * time.Second)
+		if list := b.declined(); len(list) != 1 || !strings.Contains(list[0].GetEvidence().GetDecision(), "failed to start: no such kind") {
+			t.Errorf("declined records: %+v", list)
 		}
 	})
 }

@@ -18,87 +18,82 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// What was considered and not begun is written down, so that people can ask why: one record for a cause, a tablet and a kind of reason,
-// which says since when, when last and how often. The journal keeps some thousand records of all workflows, and those of recoveries that
-// ran must not be driven out by these.
+// Declined recoveries are recorded in the journal so that operators can see why they did not run. There is one record per cause, tablet and kind of reason, with the first time, the last time and a count. The journal keeps only a few thousand workflow records, so these writes are rate limited to avoid evicting recoveries that ran.
 const (
-	// lasting is how long something certain that is left alone must last before that is written down: most of it is over by then. What
-	// only waits for another recovery of the shard is written down after waiting.
-	lasting, waiting = 10 * time.Second, time.Minute
-	// rewrite is the least time between two writes of a record, refresh how often one is written while it goes on.
-	rewrite, refresh = time.Minute, 5 * time.Minute
-	// refusedFor is how long it counts that a recovery could not be begun: it is tried again sooner, also if that takes as long as it may.
-	refusedFor = decision.Again + beginTime + 5*time.Second
-	// maxBurst is how many new records a node writes at once, maxEmergencies the same of emergencies alone, since one host may take many primaries with it.
-	// earnEvery is how long it takes until it may write one more: some 20 an hour. Records that stand already are written again up to once a second.
-	maxBurst, maxEmergencies, earnEvery, earnAgain = 50, 400, 3 * time.Minute, time.Second
-	// declineTime bounds one write. What is lost is tried again.
-	declineTime = 4 * time.Second
+	// declineDelay is how long a recovery must remain declined before it is recorded. Most findings clear within that time. busyDeclineDelay applies to a recovery that only waits for another one on the same shard.
+	declineDelay, busyDeclineDelay = 10 * time.Second, time.Minute
+	// minRewriteInterval is the minimum time between two writes of a record. refreshInterval is how often an unchanged record is rewritten while the condition persists.
+	minRewriteInterval, refreshInterval = time.Minute, 5 * time.Minute
+	// startFailureTTL is how long a failed start counts as the reason for declining. It covers the retry delay and a retry that runs until its timeout.
+	startFailureTTL = decision.RetryDelay + startTimeout + 5*time.Second
+	// maxBurst is the burst size for new records. Emergencies have the larger maxEmergencyBurst, because one host failure can affect many primaries. newRecordRefill allows about 20 more records per hour, and rewriteRefill allows one update of an existing record per second.
+	maxBurst, maxEmergencyBurst, newRecordRefill, rewriteRefill = 50, 400, 3 * time.Minute, time.Second
+	// declineTimeout limits one write. A failed write is retried.
+	declineTimeout = 4 * time.Second
 )
 
-// allowance bounds how much is written. It is safe for concurrent use.
-type allowance struct {
-	every time.Duration
-	most  float64
-	mu    sync.Mutex
-	left  float64
-	since time.Time
+// tokenBucket limits the rate of journal writes. It is safe for concurrent use.
+type tokenBucket struct {
+	refill  time.Duration
+	burst   float64
+	mu      sync.Mutex
+	tokens  float64
+	updated time.Time
 }
 
-func newAllowance(most float64, every time.Duration, now time.Time) *allowance {
-	return &allowance{every: every, most: most, left: most, since: now}
+func newTokenBucket(burst float64, refill time.Duration, now time.Time) *tokenBucket {
+	return &tokenBucket{refill: refill, burst: burst, tokens: burst, updated: now}
 }
 
-// take says whether one more may be written now.
-func (a *allowance) take(now time.Time) bool {
+// take consumes a token and reports whether one was available.
+func (a *tokenBucket) take(now time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.left = min(a.most, a.left+float64(now.Sub(a.since))/float64(a.every))
-	a.since = now
-	if a.left < 1 {
+	a.tokens = min(a.burst, a.tokens+float64(now.Sub(a.updated))/float64(a.refill))
+	a.updated = now
+	if a.tokens < 1 {
 		return false
 	}
-	a.left--
+	a.tokens--
 	return true
 }
 
-// The reasons for which a recovery is not begun, besides those of package recovery.
+// Reasons for declining a recovery, in addition to those in package recovery. The values are hashed into record IDs and must not change.
 const (
-	notGiven recovery.Reason = "not given"   // what it depends on is not so, or not known
-	blocked  recovery.Reason = "held back"   // another finding comes first
-	notBegun recovery.Reason = "not begun"   // it could not be written down, or its claims are another workflow's
-	beginsAt recovery.Reason = recovery.None // it is begun, or about to be
+	reasonPrecondition recovery.BlockReason = "not given"         // the precondition is false or unknown
+	reasonDeferred     recovery.BlockReason = "held back"         // another finding takes priority
+	reasonStartFailed  recovery.BlockReason = "not begun"         // the write failed or a claim is taken
+	notDeclined        recovery.BlockReason = recovery.NotBlocked // started or about to start
 )
 
-// declines is what a watcher remembers of what is left alone; its own goroutine alone uses it.
+// declines tracks the declined recoveries of a shard. Only the watcher's goroutine uses it.
 type declines struct {
-	// since says, by finding, since when its recovery has been right or nearly right, and was not begun.
+	// since maps a finding key to the time since which its recovery has been declined.
 	since map[string]time.Time
-	// refusals are by finding and reason.
+	// refusals is keyed by finding key and reason.
 	refusals map[string]*refusal
 }
 
-// refusal is a recovery that is left alone for a reason.
+// refusal tracks one recovery that is declined for one reason.
 type refusal struct {
-	// why is the reason in words; plan makes what is written down.
+	// why is the reason as text. plan builds the journal record.
 	why  string
 	plan func() workflow.Plan
-	// emergency says that it is one of a primary that may be lost.
+	// emergency is true if the declined action is an emergency reparent.
 	emergency bool
-	// lasts says that it is so at this moment; times how often it has come to be so since it was last written.
-	lasts bool
-	times uint32
-	// tried is when it was last written, or that was tried; wrote is the reason that was written then, empty if nothing was.
-	tried time.Time
-	wrote string
-	// result is what becomes of a write that is under way; nil if none is.
+	// active is true while the recovery is being declined. times counts how often it became active since the last write.
+	active bool
+	times  uint32
+	// lastWrite is the time of the last write attempt. writtenReason is the reason that it stored, or empty if nothing was stored.
+	lastWrite     time.Time
+	writtenReason string
+	// result receives the result of the write in progress. It is nil if there is none.
 	result chan error
-	// id is the last record's.
+	// id is the ID of the last record written.
 	id string
 }
 
-// decline writes down what would be repaired and is ruled out, and what has been certain for a while and is not repaired because something
-// that it depends on is not so.
+// decline records the recoveries that policy blocks, and the persistent findings whose recovery precondition is not met.
 func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.Input, findings []decision.Decided, now time.Time) {
 	d := &w.declines
 	if len(findings) == 0 && len(d.since) == 0 && len(d.refusals) == 0 {
@@ -106,10 +101,10 @@ func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.I
 	}
 	before := d.since
 	d.since = map[string]time.Time{}
-	lasts := map[string]bool{}
+	active := map[string]bool{}
 	for _, f := range findings {
 		reason, why := w.reason(in, f, now)
-		if reason == beginsAt || in.Elsewhere != "" && !f.Instead {
+		if reason == notDeclined || in.NotOwnerReason != "" && !f.Takeover {
 			continue
 		}
 		since, ok := before[f.Key()]
@@ -117,139 +112,139 @@ func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.I
 			since = now
 		}
 		d.since[f.Key()] = since
-		if now.Sub(since) >= patience(reason) {
+		if now.Sub(since) >= recordDelay(reason) {
 			key := f.Key() + " " + string(reason)
-			lasts[key] = true
-			w.refuse(ctx, key, f, why, func() workflow.Plan { return w.declined(in, f, findings, reason, why) })
+			active[key] = true
+			w.trackRefusal(ctx, key, f, why, func() workflow.Plan { return w.declinedPlan(in, f, findings, reason, why) })
 		}
 	}
 	for key, r := range d.refusals {
-		r.lasts = lasts[key]
-		w.writeDown(ctx, wg, r, now)
-		if !r.lasts && r.times == 0 && r.result == nil && now.Sub(r.tried) > rewrite {
+		r.active = active[key]
+		w.flushRefusal(ctx, wg, r, now)
+		if !r.active && r.times == 0 && r.result == nil && now.Sub(r.lastWrite) > minRewriteInterval {
 			delete(d.refusals, key)
 		}
 	}
 }
 
-// reason says why a recovery is not begun for what is certainly so; beginsAt if it is, or if there is none.
-func (w *watcher) reason(in decision.Input, d decision.Decided, now time.Time) (recovery.Reason, string) {
-	idle := fact.EqualTo(in.Ledger.Running, "")
+// reason returns why the recovery for a finding is declined. It returns notDeclined if the recovery is starting or the finding has none.
+func (w *watcher) reason(in decision.Input, d decision.Decided, now time.Time) (recovery.BlockReason, string) {
+	idle := fact.EqualTo(in.History.Running, "")
 	switch {
-	case d.Cure == analysis.NoRecovery:
-		return beginsAt, ""
-	case d.Cure.Copies() && in.Ledger.Copying[d.Tablet] != "": // that is what is being done
-		return beginsAt, ""
-	case d.Verdict == analysis.Repair && now.Before(d.Since.Add(d.After)):
-		return beginsAt, "" // it has to last first
-	case d.Verdict == analysis.Repair:
-		if last := w.lastAttempt(d.Key()); last.err != nil && now.Sub(last.at) < refusedFor && !d.Ruling.By.Decided() {
-			return refusedBy(last.err)
+	case d.Action == analysis.NoRecovery:
+		return notDeclined, ""
+	case d.Action.MayClone() && in.History.Copying[d.Tablet] != "": // this recovery is already running
+		return notDeclined, ""
+	case d.Status == analysis.Repair && now.Before(d.Since.Add(d.After)):
+		return notDeclined, "" // still within the grace period
+	case d.Status == analysis.Repair:
+		if last := w.lastAttempt(d.Key()); last.err != nil && now.Sub(last.at) < startFailureTTL && !d.Decision.BlockedBy.Persistent() {
+			return startFailureReason(last.err)
 		}
-		return d.Ruling.By, d.Ruling.Why
-	case !idle.IsTrue(): // what else is not as it should be during a recovery comes of that, or is looked at afterwards
-		return beginsAt, ""
-	case d.Ruling.By == recovery.ByDoubt:
-		return d.Ruling.By, d.Ruling.Why
-	case d.Verdict == analysis.Unconfirmed:
-		return notGiven, d.Ruling.Why
-	case d.Verdict == analysis.HeldBack:
-		return blocked, d.Ruling.Why
+		return d.Decision.BlockedBy, d.Decision.Reason
+	case !idle.IsTrue(): // the running recovery may be the cause; check again afterward
+		return notDeclined, ""
+	case d.Decision.BlockedBy == recovery.ByMissingFacts:
+		return d.Decision.BlockedBy, d.Decision.Reason
+	case d.Status == analysis.Unconfirmed:
+		return reasonPrecondition, d.Decision.Reason
+	case d.Status == analysis.Deferred:
+		return reasonDeferred, d.Decision.Reason
 	}
-	return beginsAt, ""
+	return notDeclined, ""
 }
 
-// refusedBy is why a recovery could not be begun.
-func refusedBy(err error) (recovery.Reason, string) {
+// startFailureReason converts the error from starting a recovery to a reason and its text.
+func startFailureReason(err error) (recovery.BlockReason, string) {
 	coded, ok := errcode.Of(err)
 	switch {
 	case !ok:
-		return notBegun, "it could not be begun: " + err.Error()
+		return reasonStartFailed, "the recovery failed to start: " + err.Error()
 	case coded.Code() == errcode.HookRefused:
-		return recovery.ByHook, coded.Error() // without the id, which is another at each attempt
+		return recovery.ByHook, coded.Error() // omit the workflow ID, which changes with each attempt
 	}
-	return notBegun, "it could not be begun: " + coded.Error()
+	return reasonStartFailed, "the recovery failed to start: " + coded.Error()
 }
 
-// patience is how long a recovery must be ruled out before that is written down.
-func patience(r recovery.Reason) time.Duration {
+// recordDelay returns how long a recovery must be declined for reason r before it is recorded.
+func recordDelay(r recovery.BlockReason) time.Duration {
 	switch {
-	case r.Decided() || r == recovery.ByHook:
+	case r.Persistent() || r == recovery.ByHook:
 		return 0
 	case r == recovery.ByRunning:
-		return waiting
+		return busyDeclineDelay
 	}
-	return lasting
+	return declineDelay
 }
 
-// refuse notes that a recovery is left alone.
-func (w *watcher) refuse(ctx context.Context, key string, f decision.Decided, why string, plan func() workflow.Plan) {
+// trackRefusal notes that a recovery is currently declined.
+func (w *watcher) trackRefusal(ctx context.Context, key string, f decision.Decided, why string, plan func() workflow.Plan) {
 	d := &w.declines
 	r := d.refusals[key]
 	if r == nil {
-		r = &refusal{emergency: f.Cure == analysis.EmergencyReparent}
+		r = &refusal{emergency: f.Action == analysis.EmergencyReparent}
 		if d.refusals == nil {
 			d.refusals = map[string]*refusal{}
 		}
 		d.refusals[key] = r
 	}
-	if !r.lasts {
+	if !r.active {
 		r.times++
-		w.loop.metrics.declined.WithLabelValues(string(f.Cure)).Inc()
-		if f.Verdict == analysis.Unclear { // what is certain was told when it was found
-			obs.Warn(ctx, w.log, eventFinding, aboutFinding(f)...)
+		w.orch.metrics.declined.WithLabelValues(string(f.Action)).Inc()
+		if f.Status == analysis.Unclear { // other findings were logged on detection
+			obs.Warn(ctx, w.log, eventFinding, findingAttrs(f)...)
 		}
 	}
 	r.why, r.plan = why, plan
 }
 
-// writeDown writes what has changed of a refusal, and from time to time that it still lasts.
-func (w *watcher) writeDown(ctx context.Context, wg *sync.WaitGroup, r *refusal, now time.Time) {
+// flushRefusal writes a refusal to the journal when it has changed, and periodically while it is active.
+func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refusal, now time.Time) {
 	if r.result != nil {
 		select {
 		case err := <-r.result:
 			if r.result = nil; err != nil && ctx.Err() == nil {
-				r.wrote = ""
+				r.writtenReason = ""
 				r.times = max(r.times, 1)
-				w.log.WarnContext(ctx, "a recovery that was not begun could not be written down; it is tried again", "workflow", r.id, obs.Err(err))
+				w.log.WarnContext(ctx, "failed to record a declined recovery; will retry", "workflow", r.id, obs.Err(err))
 			}
 		default:
 			return
 		}
 	}
-	news := r.times > 0 || r.lasts && r.why != r.wrote
-	due := news && now.Sub(r.tried) >= rewrite || r.lasts && now.Sub(r.tried) >= refresh
-	allowed := w.loop.rewrites
+	changed := r.times > 0 || r.active && r.why != r.writtenReason
+	due := changed && now.Sub(r.lastWrite) >= minRewriteInterval || r.active && now.Sub(r.lastWrite) >= refreshInterval
+	bucket := w.orch.rewrites
 	switch {
-	case r.wrote == "" && r.emergency:
-		allowed = w.loop.emergencies
-	case r.wrote == "":
-		allowed = w.loop.writes
+	case r.writtenReason == "" && r.emergency:
+		bucket = w.orch.emergencies
+	case r.writtenReason == "":
+		bucket = w.orch.writes
 	}
-	if !due || !allowed.take(now) {
+	if !due || !bucket.take(now) {
 		return
 	}
 	plan, times, result := r.plan(), r.times, make(chan error, 1)
-	r.tried, r.wrote, r.times, r.result, r.id = now, r.why, 0, result, plan.ID
+	r.lastWrite, r.writtenReason, r.times, r.result, r.id = now, r.why, 0, result, plan.ID
 	wg.Go(func() {
-		attempt, cancel := context.WithTimeout(ctx, declineTime)
+		attempt, cancel := context.WithTimeout(ctx, declineTimeout)
 		defer cancel()
-		result <- w.loop.cfg.Journal.Decline(attempt, plan, times)
-		w.stir()
+		result <- w.orch.cfg.Journal.Decline(attempt, plan, times)
+		w.wake()
 	})
 }
 
-// declined is what is written down of a recovery that is left alone. Its id is the same whenever the same is left alone for the same reason.
-func (w *watcher) declined(in decision.Input, d decision.Decided, all []decision.Decided, reason recovery.Reason, why string) workflow.Plan {
+// declinedPlan builds the journal record of a declined recovery. The same finding and reason always produce the same ID.
+func (w *watcher) declinedPlan(in decision.Input, d decision.Decided, all []decision.Decided, reason recovery.BlockReason, why string) workflow.Plan {
 	spec, err := anypb.New(w.spec(in, d.Finding, nil))
 	if err != nil {
-		w.log.Error("the record of a recovery that is not begun cannot be encoded", obs.Err(err))
+		w.log.Error("failed to encode the record of a declined recovery", obs.Err(err))
 	}
 	return workflow.Plan{
-		ID: ledger.NotBegun(w.keyspace, w.shard, d.Cure, d.Key(), reason), Kind: string(d.Cure),
-		Title:     fmt.Sprintf("%s of %s, not begun: %s", d.Cure, w.subject(d.Finding), d.Says),
+		ID: ledger.DeclinedID(w.keyspace, w.shard, d.Action, d.Key(), reason), Kind: string(d.Action),
+		Title:     fmt.Sprintf("%s of %s, declined: %s", d.Action, w.subject(d.Finding), d.Description),
 		Spec:      spec,
 		Evidence:  w.evidence(d, all, why),
-		Operation: workflow.Operation{By: "orchestrator on " + w.loop.cfg.Name},
+		Operation: workflow.Operation{By: "orchestrator on " + w.orch.cfg.Name},
 	}
 }

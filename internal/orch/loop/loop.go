@@ -1,10 +1,10 @@
-// Package loop is the orchestrator of a control node: for each shard of the cluster it gathers what is known, lets package decision
-// decide, and does what comes out: it tries servers, begins recoveries as workflows, writes down those that were considered and not
-// begun, and tells what it finds.
+// Package orch runs the orchestrator of a control node. For each shard it gathers evidence, passes it to package decision, and performs the resulting actions: probing servers, starting recovery workflows, recording declined recoveries and reporting findings. All durable state is in the topology. During a topology outage, the orchestrator keeps analyzing but starts no recoveries.
 //
-// It decides nothing itself and it repairs nothing itself. What it remembers is lost with the process and nothing depends on it; what
-// must survive is in the topology. Each node watches all shards, so that it can take over at once, and acts only on its share of them.
-// While the topology is away it goes on looking, and begins nothing.
+// Every node watches all shards so that it can take over immediately, but acts only on the shards that it owns. Ownership is assigned by rendezvous hashing over the registered nodes, so a node that joins or leaves moves only its own shards. A node that cannot confirm its registration owns none.
+//
+// An owner may reach the topology but be partitioned from a shard's tablets. Another node therefore starts a recovery that has been due for its whole takeover delay. The delay grows with the node's rank for that shard.
+//
+// Ownership is not a lock. Two nodes may briefly both act as the owner, and workflow claims and locks then provide mutual exclusion.
 package loop
 
 import (
@@ -26,104 +26,101 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Fleet is what this node hears of tablets and records; package fleet has it.
+// Fleet provides the latest topology records and tablet status. Package discovery implements it.
 type Fleet interface {
 	Keyspaces() map[string]*topo.KeyspaceView
 	Observe(*topov1.Tablet) evidence.Observation
-	// Ask has a tablet's agent say how its server is, for Observe to tell; it takes half a second at most.
-	Ask(ctx context.Context, t *topov1.Tablet)
+	// Poll fetches a tablet's status so that Observe returns it. It takes at most half a second.
+	Poll(ctx context.Context, t *topov1.Tablet)
 }
 
-// Workflows begins recoveries; a workflow's runner has it.
+// Workflows starts recovery workflows. The workflow runner implements it.
 type Workflows interface {
 	Begin(ctx context.Context, req run.Request) (*workflowv1.Workflow, error)
 }
 
-// Journal writes down what was considered and not begun.
+// Journal records declined recoveries.
 type Journal interface {
 	Decline(ctx context.Context, p workflow.Plan, times uint32) error
 }
 
-// Share says why this node does not act on KEYSPACE/SHARD, empty if it does, and how long it leaves what is due there to the node that does;
-// zero is for ever.
-type Share interface {
-	Elsewhere(thing string) (why string, patience time.Duration)
+// Ownership determines which node acts on a shard. CheckOwner returns why this node does not own KEYSPACE/SHARD, or "" if it does, and the delay before it takes over a due recovery. A zero delay means never.
+type Ownership interface {
+	CheckOwner(key string) (why string, takeoverDelay time.Duration)
 }
 
-// Servers tries whether a tablet's server answers; see Prober.
-type Servers interface {
-	Try(ctx context.Context, t *topov1.Tablet) error
+// ServerProber checks whether a tablet's server responds. See Prober.
+type ServerProber interface {
+	Probe(ctx context.Context, t *topov1.Tablet) error
 }
 
-// Hooks tells people of what is found.
+// Hooks notifies operators of findings.
 type Hooks interface {
 	Fire(ctx context.Context, e hooks.Event)
 }
 
-// Config is what a Loop works with. All of it is needed.
+// Config holds the dependencies of an Orchestrator. All fields are required.
 type Config struct {
-	// Name is this node's, Release that of its binary.
+	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
 	Topo          *topo.Topo
 	Fleet         Fleet
-	Share         Share
+	Ownership     Ownership
 	Workflows     Workflows
 	Journal       Journal
-	Servers       Servers
+	Servers       ServerProber
 	Hooks         Hooks
 	Log           *slog.Logger
 }
 
-// Loop is the orchestrator. Make it with New, let it work with Run, and tell it what has changed with Notify.
-type Loop struct {
+// Orchestrator watches all shards and starts their recoveries. Create it with New, start it with Run, and report changes with Notify.
+type Orchestrator struct {
 	cfg     Config
-	truth   *truth
+	cache   *topoCache
 	metrics *metrics
-	// tries bounds how many servers are tried at the same time, asks how many agents are asked, writes how many declined recoveries
-	// are written, emergencies how many of a lost primary, rewrites how often that is repeated.
-	tries       chan struct{}
-	asks        chan struct{}
-	writes      *allowance
-	emergencies *allowance
-	rewrites    *allowance
+	// probeSlots and pollSlots limit concurrent server probes and agent polls. writes, emergencies and rewrites limit the rate of new declined records, new declined emergencies and record updates.
+	probeSlots  chan struct{}
+	pollSlots   chan struct{}
+	writes      *tokenBucket
+	emergencies *tokenBucket
+	rewrites    *tokenBucket
 
 	mu sync.Mutex
-	// shards are those that are watched, by KEYSPACE/SHARD.
+	// shards holds the watchers, by KEYSPACE/SHARD.
 	shards map[string]*watcher
-	// dirty says that records have changed.
+	// dirty signals that topology records have changed.
 	dirty chan struct{}
 }
 
-// maxTries is how many servers are tried at the same time: a host that dies with the primaries of 500 shards keeps each try waiting for
-// a second, and a tenth of a second may pass between two of them.
-const maxTries = 256
+// maxConcurrentProbes limits concurrent SQL probes. If a host with the primaries of 500 shards fails, each probe blocks for a second, while each shard may request one every 100 ms.
+const maxConcurrentProbes = 256
 
-// maxAsks is how many agents are asked at the same time. Who is one too many is not asked: all agents report by themselves each 500 ms.
-const maxAsks = 256
+// maxConcurrentPolls limits concurrent agent polls. Excess polls are skipped, because agents report every 500 ms anyway.
+const maxConcurrentPolls = 256
 
-// New makes a loop, or says what is missing.
-func New(cfg Config) (*Loop, error) {
-	if cfg.Name == "" || cfg.Topo == nil || cfg.Fleet == nil || cfg.Share == nil || cfg.Workflows == nil || cfg.Journal == nil || cfg.Servers == nil || cfg.Hooks == nil || cfg.Log == nil {
-		return nil, errors.New("orchestrator: name, topology, fleet, share, workflows, journal, servers, hooks and logger are needed")
+// New creates an Orchestrator. It returns an error if cfg is incomplete.
+func New(cfg Config) (*Orchestrator, error) {
+	if cfg.Name == "" || cfg.Topo == nil || cfg.Fleet == nil || cfg.Ownership == nil || cfg.Workflows == nil || cfg.Journal == nil || cfg.Servers == nil || cfg.Hooks == nil || cfg.Log == nil {
+		return nil, errors.New("orchestrator: name, topology, fleet, ownership, workflows, journal, servers, hooks and logger are required")
 	}
 	now := time.Now()
-	l := &Loop{
-		cfg: cfg, truth: newTruth(cfg.Topo), tries: make(chan struct{}, maxTries), asks: make(chan struct{}, maxAsks),
-		writes: newAllowance(maxBurst, earnEvery, now), emergencies: newAllowance(maxEmergencies, earnEvery, now), rewrites: newAllowance(maxBurst, earnAgain, now),
+	l := &Orchestrator{
+		cfg: cfg, cache: newTopoCache(cfg.Topo), probeSlots: make(chan struct{}, maxConcurrentProbes), pollSlots: make(chan struct{}, maxConcurrentPolls),
+		writes: newTokenBucket(maxBurst, newRecordRefill, now), emergencies: newTokenBucket(maxEmergencyBurst, newRecordRefill, now), rewrites: newTokenBucket(maxBurst, rewriteRefill, now),
 		shards: map[string]*watcher{}, dirty: make(chan struct{}, 1),
 	}
 	l.metrics = newMetrics(l)
 	return l, nil
 }
 
-// Collector has the loop's metrics.
-func (l *Loop) Collector() prometheus.Collector { return l.metrics }
+// Collector returns the orchestrator's metrics.
+func (l *Orchestrator) Collector() prometheus.Collector { return l.metrics }
 
-// Run looks after all shards until ctx ends.
-func (l *Loop) Run(ctx context.Context) {
+// Run watches all shards until ctx is done.
+func (l *Orchestrator) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { l.truth.run(ctx, l.told) })
+	wg.Go(func() { l.cache.run(ctx, l.onCacheUpdate) })
 	for {
 		l.reconcile(ctx, &wg)
 		select {
@@ -134,12 +131,11 @@ func (l *Loop) Run(ctx context.Context) {
 	}
 }
 
-// Notify says that something has changed: what is heard of a shard's tablets; with an empty shard the records of a keyspace; with an
-// empty keyspace who acts on which shards.
-func (l *Loop) Notify(keyspace, shard string) {
+// Notify signals a change in the status of a shard's tablets. An empty shard signals a change in the keyspace's records, and an empty keyspace a change in shard ownership.
+func (l *Orchestrator) Notify(keyspace, shard string) {
 	switch {
 	case keyspace == "":
-		l.told(news{all: true})
+		l.onCacheUpdate(cacheUpdate{all: true})
 		return
 	case shard != "":
 		l.wake(keyspace + "/" + shard)
@@ -147,12 +143,12 @@ func (l *Loop) Notify(keyspace, shard string) {
 	}
 	select {
 	case l.dirty <- struct{}{}:
-	default: // they are about to be looked at
+	default: // already signaled
 	}
 }
 
-// told wakes the shards of which the topology says something new; all of them if none is named.
-func (l *Loop) told(n news) {
+// onCacheUpdate wakes the watchers of the shards that a topology change affects.
+func (l *Orchestrator) onCacheUpdate(n cacheUpdate) {
 	l.metrics.count(n.ended)
 	if !n.all {
 		for _, name := range n.shards {
@@ -163,21 +159,21 @@ func (l *Loop) told(n news) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range l.shards {
-		w.stir()
+		w.wake()
 	}
 }
 
-func (l *Loop) wake(name string) {
+func (l *Orchestrator) wake(name string) {
 	l.mu.Lock()
 	w := l.shards[name]
 	l.mu.Unlock()
 	if w != nil {
-		w.stir()
+		w.wake()
 	}
 }
 
-// reconcile watches each shard that has a record, and no other.
-func (l *Loop) reconcile(ctx context.Context, wg *sync.WaitGroup) {
+// reconcile starts and stops watchers so that there is one for each shard record.
+func (l *Orchestrator) reconcile(ctx context.Context, wg *sync.WaitGroup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	seen := make(map[string]bool, len(l.shards))
@@ -208,31 +204,31 @@ func (l *Loop) reconcile(ctx context.Context, wg *sync.WaitGroup) {
 	}
 }
 
-// View is what this node makes of a shard.
+// View is the result of this node's latest analysis of a shard.
 type View struct {
-	// At is when it last looked; zero if it has not yet.
+	// At is the time of the analysis, or zero if none has run.
 	At time.Time
-	// Elsewhere says why this node does not act on the shard; empty if it does.
-	Elsewhere string
-	// Findings are those of that look, in order of priority. They are shared: don't write to them.
+	// NotOwnerReason explains why this node does not own the shard. It is empty if it does.
+	NotOwnerReason string
+	// Findings is in priority order. The slice is shared and must not be modified.
 	Findings []decision.Decided
-	// Input is what they were made of.
+	// Input is the input from which the findings were derived.
 	Input decision.Input
 }
 
-// Shard is what this node makes of a shard; false if it has no record.
-func (l *Loop) Shard(keyspace, shard string) (View, bool) {
+// Shard returns the latest view of a shard, or false if the shard has no record.
+func (l *Orchestrator) Shard(keyspace, shard string) (View, bool) {
 	l.mu.Lock()
 	w := l.shards[keyspace+"/"+shard]
 	l.mu.Unlock()
 	if w == nil {
 		return View{}, false
 	}
-	return w.look(), true
+	return w.latestView(), true
 }
 
-// views are those of all shards, in no order.
-func (l *Loop) views() []View {
+// views returns the views of all shards in no particular order.
+func (l *Orchestrator) views() []View {
 	l.mu.Lock()
 	watchers := make([]*watcher, 0, len(l.shards))
 	for _, w := range l.shards {
@@ -241,7 +237,7 @@ func (l *Loop) views() []View {
 	l.mu.Unlock()
 	out := make([]View, len(watchers))
 	for i, w := range watchers {
-		out[i] = w.look()
+		out[i] = w.latestView()
 	}
 	return out
 }

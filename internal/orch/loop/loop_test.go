@@ -21,43 +21,43 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// dead kills the primary's server.
-func dead(s *et.Shard) { s.KillServer(et.Primary) }
+// killPrimary kills the primary's server.
+func killPrimary(s *et.Shard) { s.KillServer(et.Primary) }
 
-// one waits and wants exactly one recovery of a kind.
-func (b *bed) one(kind string, within time.Duration) string {
+// wantOne advances time, expects exactly one recovery of the given kind, and returns its ID.
+func (b *fixture) wantOne(kind string, within time.Duration) string {
 	b.t.Helper()
-	b.after(within)
+	b.advance(within)
 	got := b.recoveries()
 	if len(got) != 1 || got[0].Kind != kind {
-		b.t.Fatalf("begun: %+v, want one %s", got, kind)
+		b.t.Fatalf("started: %+v, want one %s", got, kind)
 	}
 	return got[0].ID
 }
 
-// none waits and wants no recovery.
-func (b *bed) none(d time.Duration) {
+// wantNone advances time and expects no recovery.
+func (b *fixture) wantNone(d time.Duration) {
 	b.t.Helper()
-	b.after(d)
+	b.advance(d)
 	if got := b.recoveries(); len(got) != 0 {
-		b.t.Fatalf("begun: %+v, want none", got)
+		b.t.Fatalf("started: %+v, want none", got)
 	}
 }
 
-// share says why the loop's node does not act on the shard; empty if it does.
-func (b *bed) share(why string) {
-	b.locked(func() { b.elsewhere = why })
+// setNotOwner sets the reason why the node does not own the shard. An empty reason makes it the owner.
+func (b *fixture) setNotOwner(why string) {
+	b.locked(func() { b.notOwnerReason = why })
 	b.loop.Notify("", "")
 }
 
-// TestBegins: a recovery is begun once, with its evidence, and the next one when time has passed after its end.
-func TestBegins(t *testing.T) {
-	play(t, func(b *bed) {
-		b.change(dead)
-		b.after(50 * time.Millisecond)
+// TestStartsRecoveryOnce checks that a recovery starts once, with its evidence, and that the next one waits for the cooldown.
+func TestStartsRecoveryOnce(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.change(killPrimary)
+		b.advance(50 * time.Millisecond)
 		got := b.recoveries()
 		if len(got) != 1 {
-			t.Fatalf("begun: %+v", got)
+			t.Fatalf("started: %+v", got)
 		}
 		req := got[0]
 		spec, _ := req.Spec.(*orchv1.RecoverySpec)
@@ -72,232 +72,232 @@ func TestBegins(t *testing.T) {
 		}
 		for _, o := range e.GetObservations() {
 			if o.GetSource() == "" || o.GetAt() == nil || o.GetValue() == "" {
-				t.Errorf("who said that, and when? %v", o)
+				t.Errorf("observation lacks a source, time or value: %v", o)
 			}
 		}
 		var fired []hooks.Event
 		b.locked(func() { fired = slices.Clone(b.fired) })
-		if len(fired) == 0 || fired[0].Moment != hooks.Detected || fired[0].Finding != "primary_server_dead" || !*fired[0].Will || len(fired[0].Evidence) == 0 {
-			t.Errorf("hooks are told of %+v", fired)
+		if len(fired) == 0 || fired[0].Moment != hooks.Detected || fired[0].Finding != "primary_server_dead" || !*fired[0].WillRun || len(fired[0].Evidence) == 0 {
+			t.Errorf("hook events: %+v", fired)
 		}
-		b.none(time.Minute) // it is under way
+		b.wantNone(time.Minute) // the recovery is still running
 		b.end(req.ID, workflowv1.State_STATE_DONE)
-		b.none(9 * time.Second)
-		b.one("emergency_reparent", 3*time.Second)
+		b.wantNone(9 * time.Second)
+		b.wantOne("emergency_reparent", 3*time.Second)
 	})
 }
 
-// TestAsks: what replicas have noticed and not reported yet is asked for, and acted upon.
-func TestAsks(t *testing.T) {
-	play(t, func(b *bed) {
-		b.change(func(s *et.Shard) { dead(s); s.Regain(et.Followers()...) })
-		b.none(50 * time.Millisecond)
-		b.locked(func() { b.answer = func(s *et.Shard, alias string) { s.Lose(et.LostRefused, alias) } })
-		b.one("emergency_reparent", 100*time.Millisecond)
+// TestPollsReplicas checks that the orchestrator polls replicas for state that they have not yet reported, and acts on it.
+func TestPollsReplicas(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.change(func(s *et.Shard) { killPrimary(s); s.Reconnect(et.Replicas()...) })
+		b.wantNone(50 * time.Millisecond)
+		b.locked(func() { b.onPoll = func(s *et.Shard, alias string) { s.Disconnect(et.LostRefused, alias) } })
+		b.wantOne("emergency_reparent", 100*time.Millisecond)
 	})
 }
 
-// TestFailed: what failed is not begun again on what was known before, also not by a node that has just started.
-func TestFailed(t *testing.T) {
-	play(t, func(b *bed) {
-		b.share("another node acts")
-		b.change(dead)
-		b.none(time.Second) // so that all is known when it begins
-		b.share("")
-		id := b.one("emergency_reparent", time.Second)
+// TestFailedEmergencyIsNotRetried checks that a failed emergency reparent is not retried without new evidence, even by a newly started node.
+func TestFailedEmergencyIsNotRetried(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.setNotOwner("another node acts")
+		b.change(killPrimary)
+		b.wantNone(time.Second) // collect all evidence before the recovery starts
+		b.setNotOwner("")
+		id := b.wantOne("emergency_reparent", time.Second)
 		b.end(id, workflowv1.State_STATE_FAILED)
-		b.none(time.Minute)
-		if len(b.writtenDown()) != 1 || !strings.Contains(b.writtenDown()[0].GetEvidence().GetDecision(), "a person has to allow another") {
-			t.Fatalf("written down: %+v", b.writtenDown())
+		b.wantNone(time.Minute)
+		if len(b.declined()) != 1 || !strings.Contains(b.declined()[0].GetEvidence().GetDecision(), "an operator must allow another attempt") {
+			t.Fatalf("declined records: %+v", b.declined())
 		}
 		b.kill()
 		b.start()
-		b.none(2 * time.Minute)
-		if list := b.writtenDown(); len(list) != 1 || list[0].GetTimes() != 2 {
-			t.Errorf("written down once more by a node that has just started: %+v", list)
+		b.wantNone(2 * time.Minute)
+		if list := b.declined(); len(list) != 1 || list[0].GetTimes() != 2 {
+			t.Errorf("want one record with count 2 after a restart, got %+v", list)
 		}
-		b.policy(&orchv1.Policy{Clearances: []*orchv1.Clearance{{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()}}})
-		b.one("emergency_reparent", time.Second)
+		b.setPolicy(&orchv1.Policy{Clearances: []*orchv1.Clearance{{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()}}})
+		b.wantOne("emergency_reparent", time.Second)
 	})
 }
 
-// TestObserve: while people forbid it nothing is begun, and it is written down once why.
-func TestObserve(t *testing.T) {
-	play(t, func(b *bed) {
-		b.policy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
-		b.after(time.Second)
-		b.change(dead)
-		b.none(5 * time.Minute)
-		if len(b.writtenDown()) != 1 || b.writtenDown()[0].GetKind() != "emergency_reparent" || b.writtenDown()[0].GetEvidence().GetDecision() != "the cluster is in observe mode (set by ann): nothing is done by itself until pelorus orchestrator mode act" {
-			t.Fatalf("written down: %+v", b.writtenDown())
+// TestObserveMode checks that no recovery starts in observe mode and that the reason is recorded once.
+func TestObserveMode(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
+		b.advance(time.Second)
+		b.change(killPrimary)
+		b.wantNone(5 * time.Minute)
+		if len(b.declined()) != 1 || b.declined()[0].GetKind() != "emergency_reparent" || b.declined()[0].GetEvidence().GetDecision() != "the cluster is in observe mode (set by ann); enable automatic recovery with \"pelorus orchestrator mode act\"" {
+			t.Fatalf("declined records: %+v", b.declined())
 		}
-		b.policy(&orchv1.Policy{})
-		b.one("emergency_reparent", time.Second)
+		b.setPolicy(&orchv1.Policy{})
+		b.wantOne("emergency_reparent", time.Second)
 	})
 }
 
-// TestWindows: what a window of people forbids is written down with their words, and done when it ends.
+// TestWindows checks that a recovery blocked by a maintenance window is recorded with the operator's reason and runs when the window ends.
 func TestWindows(t *testing.T) {
 	for name, test := range map[string]struct {
 		freeze bool
 		change func(*et.Shard)
-		cure   string
+		action string
 		want   string
 	}{
 		"frozen": {
-			freeze: true, change: dead, cure: "emergency_reparent", want: "the cluster is frozen until 2000-01-01 00:02:05Z by ann: a move (pelorus maintenance end w ends it)",
+			freeze: true, change: killPrimary, action: "emergency_reparent", want: "the cluster is frozen until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus maintenance end w\")",
 		},
 		"under maintenance": {
-			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) }, cure: "set_source",
-			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (pelorus maintenance end w ends it)",
+			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) }, action: "set_source",
+			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus maintenance end w\")",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(b *bed) {
-				b.policy(&orchv1.Policy{Windows: []*orchv1.Window{{
+			runFixture(t, func(b *fixture) {
+				b.setPolicy(&orchv1.Policy{Windows: []*orchv1.Window{{
 					Id: proto.String("w"), Freeze: &test.freeze, From: timestamppb.Now(), Until: timestamppb.New(time.Now().Add(2 * time.Minute)),
 					Owner: proto.String("ann"), Reason: proto.String("a move"),
 				}}})
-				b.after(time.Second)
+				b.advance(time.Second)
 				b.change(test.change)
-				b.none(time.Minute)
-				if list := b.writtenDown(); len(list) != 1 || list[0].GetKind() != test.cure || list[0].GetEvidence().GetDecision() != test.want {
-					b.t.Fatalf("written down: %+v", list)
+				b.wantNone(time.Minute)
+				if list := b.declined(); len(list) != 1 || list[0].GetKind() != test.action || list[0].GetEvidence().GetDecision() != test.want {
+					b.t.Fatalf("declined records: %+v", list)
 				}
-				b.one(test.cure, 2*time.Minute)
+				b.wantOne(test.action, 2*time.Minute)
 			})
 		})
 	}
 }
 
-// TestElsewhere: a node watches what another acts upon, and takes over at once.
-func TestElsewhere(t *testing.T) {
-	play(t, func(b *bed) {
-		b.share("control node c2 acts upon it")
-		b.change(dead)
-		b.none(time.Minute)
+// TestNonOwnerDoesNotAct checks that a node watches a shard that it does not own and acts as soon as it becomes the owner.
+func TestNonOwnerDoesNotAct(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.setNotOwner("control node c2 owns the shard")
+		b.change(killPrimary)
+		b.wantNone(time.Minute)
 		v, ok := b.loop.Shard("shop", "0")
-		if !ok || len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || v.Findings[0].Ruling.Why != "control node c2 acts upon it" {
-			t.Errorf("what it sees: %+v", v.Findings)
+		if !ok || len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || v.Findings[0].Decision.Reason != "control node c2 owns the shard" {
+			t.Errorf("findings: %+v", v.Findings)
 		}
-		if len(b.writtenDown()) != 0 {
-			t.Errorf("written down what is another's: %+v", b.writtenDown())
+		if len(b.declined()) != 0 {
+			t.Errorf("a non-owner recorded declined recoveries: %+v", b.declined())
 		}
-		b.share("")
-		b.one("emergency_reparent", 50*time.Millisecond)
+		b.setNotOwner("")
+		b.wantOne("emergency_reparent", 50*time.Millisecond)
 	})
 }
 
-// TestTopologyAway: while the topology is away nothing is begun, and afterwards what is still wrong is mended.
-func TestTopologyAway(t *testing.T) {
-	play(t, func(b *bed) {
+// TestTopologyOutage checks that no recovery starts during a topology outage and that remaining problems are repaired afterward.
+func TestTopologyOutage(t *testing.T) {
+	runFixture(t, func(b *fixture) {
 		b.store.set(true)
-		b.after(8 * time.Second)
-		b.change(dead)
-		b.none(time.Minute)
+		b.advance(8 * time.Second)
+		b.change(killPrimary)
+		b.wantNone(time.Minute)
 		b.store.set(false)
-		b.one("emergency_reparent", 3*time.Second)
+		b.wantOne("emergency_reparent", 3*time.Second)
 	})
 }
 
-// TestFreshNode: a node that starts in the middle of a failure does what another would, after it has listened for a moment.
+// TestFreshNode checks that a node that starts during a failure recovers the shard after its warm-up period.
 func TestFreshNode(t *testing.T) {
-	play(t, func(b *bed) {
+	runFixture(t, func(b *fixture) {
 		b.kill()
-		b.change(dead)
+		b.change(killPrimary)
 		b.start()
-		b.none(time.Second)
-		b.one("emergency_reparent", time.Second)
+		b.wantNone(time.Second)
+		b.wantOne("emergency_reparent", time.Second)
 	})
 }
 
-// TestBeginFails: a recovery that could not be begun is decided anew, not at every look.
-func TestBeginFails(t *testing.T) {
-	play(t, func(b *bed) {
-		b.locked(func() { b.refuse = errors.New("no such kind") })
-		b.change(dead)
-		b.none(20 * time.Second)
-		b.locked(func() { b.refuse = nil })
-		b.one("emergency_reparent", 6*time.Second)
+// TestStartFailureIsRetried checks that a recovery that failed to start is retried after a delay rather than on every pass.
+func TestStartFailureIsRetried(t *testing.T) {
+	runFixture(t, func(b *fixture) {
+		b.locked(func() { b.startErr = errors.New("no such kind") })
+		b.change(killPrimary)
+		b.wantNone(20 * time.Second)
+		b.locked(func() { b.startErr = nil })
+		b.wantOne("emergency_reparent", 6*time.Second)
 	})
 }
 
-// TestWantedStill: what hooks were asked about for long begins only if it would begin now too.
-func TestWantedStill(t *testing.T) {
-	play(t, func(b *bed) {
+// TestRecheckAfterHooks checks that a recovery delayed by hooks starts only if it is still justified and allowed.
+func TestRecheckAfterHooks(t *testing.T) {
+	runFixture(t, func(b *fixture) {
 		var still error
 		var req run.Request
 		b.locked(func() {
-			b.ask = func(asked run.Request) error { req, still = asked, asked.Still(); return errors.New("not now") }
+			b.onStart = func(asked run.Request) error { req, still = asked, asked.Precondition(); return errors.New("not now") }
 		})
-		b.change(dead)
-		b.after(time.Second)
-		if still != nil || req.Within == 0 {
-			t.Fatalf("at once: %v, to be written within %s", still, req.Within)
+		b.change(killPrimary)
+		b.advance(time.Second)
+		if still != nil || req.CreateTimeout == 0 {
+			t.Fatalf("at once: %v, to be written within %s", still, req.CreateTimeout)
 		}
-		b.policy(window(true))
-		b.after(time.Second)
-		if err := req.Still(); err == nil || !strings.Contains(err.Error(), "frozen") {
+		b.setPolicy(window(true))
+		b.advance(time.Second)
+		if err := req.Precondition(); err == nil || !strings.Contains(err.Error(), "frozen") {
 			t.Errorf("in a freeze: %v", err)
 		}
-		b.policy(new(orchv1.Policy))
+		b.setPolicy(new(orchv1.Policy))
 		b.change(func(s *et.Shard) { *s = *et.New("mysql") })
-		b.after(time.Second)
-		if err := req.Still(); err == nil {
-			t.Error("the primary is back")
+		b.advance(time.Second)
+		if err := req.Precondition(); err == nil {
+			t.Error("want an error after the primary has recovered")
 		}
 	})
 }
 
-// TestVeto: that a hook refuses a recovery is written down once, not at each attempt, with the reason that it gave last.
+// TestVeto checks that repeated vetoes produce one record with the hook's latest reason.
 func TestVeto(t *testing.T) {
-	play(t, func(b *bed) {
+	runFixture(t, func(b *fixture) {
 		veto := func(why string) {
 			b.locked(func() {
-				b.refuse = fmt.Errorf("workflow shop.x-%s was not begun: %w", why, errcode.New(errcode.HookRefused, "gate", why))
+				b.startErr = fmt.Errorf("workflow shop.x-%s was not begun: %w", why, errcode.New(errcode.HookRefused, "gate", why))
 			})
 		}
 		written := func(want ...string) {
 			t.Helper()
 			var got []string
-			for _, p := range b.writtenDown() {
+			for _, p := range b.declined() {
 				got = append(got, p.GetKind()+" "+p.GetEvidence().GetDecision())
 			}
 			if !slices.Equal(got, want) {
-				t.Errorf("written down: %q, want %q", got, want)
+				t.Errorf("declined records: %q, want %q", got, want)
 			}
 		}
 		veto("friday")
-		b.change(dead)
-		b.after(20 * time.Second)
-		const says = "emergency_reparent PLR2101: hook gate does not allow the recovery: "
-		written(says + "friday")
+		b.change(killPrimary)
+		b.advance(20 * time.Second)
+		const prefix = "emergency_reparent PLR2101: hook gate does not allow the recovery: "
+		written(prefix + "friday")
 		veto("saturday")
-		b.after(2 * time.Minute)
-		written(says + "saturday")
+		b.advance(2 * time.Minute)
+		written(prefix + "saturday")
 		if b.writes > 3 {
 			t.Errorf("written %d times in two minutes", b.writes)
 		}
 	})
 }
 
-// TestOverloaded: a server that is merely slow is left alone, for as long as it lasts.
+// TestOverloaded checks that a slow primary is never replaced, however long it stays slow.
 func TestOverloaded(t *testing.T) {
-	play(t, func(b *bed) {
+	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) { s.Overload(et.Primary) })
-		b.none(2 * time.Minute)
+		b.wantNone(2 * time.Minute)
 		b.locked(func() {
-			if b.tried[et.Primary] == 0 || b.tried[et.Near] != 0 {
-				t.Errorf("tried: %v", b.tried)
+			if b.probes[et.Primary] == 0 || b.probes[et.Near] != 0 {
+				t.Errorf("probes: %v", b.probes)
 			}
 		})
 	})
 }
 
-// TestOldAgent: that nobody holds a lease means nothing where the primary's agent holds none.
+// TestOldAgent checks that a missing lease is no evidence of failure if the primary's agent does not support leases.
 func TestOldAgent(t *testing.T) {
 	gone := func(s *et.Shard) { s.KillHost(et.Primary) }
-	endLease := func(b *bed) {
+	endLease := func(b *fixture) {
 		_, rev, err := b.topo.Lease(t.Context(), "shop", "0")
 		b.must(err)
 		if rev == 0 {
@@ -307,81 +307,81 @@ func TestOldAgent(t *testing.T) {
 		b.must(err)
 		b.must(b.topo.Revoke(t.Context(), kv.Lease))
 	}
-	play(t, func(b *bed) {
+	runFixture(t, func(b *fixture) {
 		b.change(gone)
-		b.none(5 * time.Second)
+		b.wantNone(5 * time.Second)
 		endLease(b)
-		b.one("emergency_reparent", time.Second)
+		b.wantOne("emergency_reparent", time.Second)
 	})
-	play(t, func(b *bed) {
+	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) { s.Status(et.Primary).Capabilities.Names = []string{"full_status_1"} })
 		endLease(b)
-		b.after(time.Second)
+		b.advance(time.Second)
 		b.change(gone)
-		b.none(time.Minute)
+		b.wantNone(time.Minute)
 	})
 }
 
-// TestLeftAlone: what is certain and lasts, and is not repaired, is written down, and not again soon.
-func TestLeftAlone(t *testing.T) {
-	play(t, func(b *bed) {
+// TestUnconfirmedFindingRecordedOnce checks that a persistent finding that is not repaired is recorded once, after a delay.
+func TestUnconfirmedFindingRecordedOnce(t *testing.T) {
+	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) {
 			s.KillHost(et.Primary)
 			s.Shard.Primary = proto.String(et.Primary)
 			s.Keyspace.Durability = nil
 		})
-		b.after(5 * time.Second)
-		if len(b.writtenDown()) != 0 {
-			t.Fatalf("written down at once: %+v", b.writtenDown())
+		b.advance(5 * time.Second)
+		if len(b.declined()) != 0 {
+			t.Fatalf("recorded without a delay: %+v", b.declined())
 		}
-		b.after(10 * time.Minute)
+		b.advance(10 * time.Minute)
 		count := map[string]int{}
-		for _, p := range b.writtenDown() {
+		for _, p := range b.declined() {
 			count[p.GetEvidence().GetProblem()]++
 		}
 		for code, n := range count {
 			if n > 1 {
-				t.Errorf("%s was written down %d times in ten minutes", code, n)
+				t.Errorf("%s was recorded %d times in ten minutes", code, n)
 			}
 		}
 		if count["primary_host_dead"] == 0 {
-			t.Errorf("written down: %v", count)
+			t.Errorf("declined records: %v", count)
 		}
 	})
 }
 
-// TestShardsComeAndGo: a shard that is deleted is watched no more, and one that comes is.
-func TestShardsComeAndGo(t *testing.T) {
-	play(t, func(b *bed) {
+// TestShardDeletedAndRecreated checks that watchers stop and start as shards are deleted and created.
+func TestShardDeletedAndRecreated(t *testing.T) {
+	runFixture(t, func(b *fixture) {
 		set := func(gone bool) {
-			b.locked(func() { b.gone = gone })
+			b.locked(func() { b.deleted = gone })
 			b.loop.Notify("shop", "")
-			b.after(time.Second)
+			b.advance(time.Second)
 		}
 		set(true)
 		if _, ok := b.loop.Shard("shop", "0"); ok {
 			t.Error("a deleted shard is watched")
 		}
-		b.change(dead)
-		b.none(10 * time.Second)
+		b.change(killPrimary)
+		b.wantNone(10 * time.Second)
 		set(false)
-		b.one("emergency_reparent", 5*time.Second)
+		b.wantOne("emergency_reparent", 5*time.Second)
 	})
 }
 
-// TestMetrics: the names that operators watch are there, with what was found.
+// TestMetrics checks the names of the metrics exported after a recovery.
 func TestMetrics(t *testing.T) {
-	play(t, func(b *bed) {
-		b.change(dead)
-		id := b.one("emergency_reparent", time.Second)
+	runFixture(t, func(b *fixture) {
+		b.change(killPrimary)
+		id := b.wantOne("emergency_reparent", time.Second)
 		b.end(id, workflowv1.State_STATE_DONE)
-		b.after(time.Second)
+		b.advance(time.Second)
 		reg := prometheus.NewRegistry()
 		b.must(reg.Register(b.loop.Collector()))
-		families, err := reg.Gather()
+		gathered, err := reg.Gather()
 		b.must(err)
 		var names []string
-		for _, f := range families {
+		for _, f := range gathered {
 			names = append(names, f.GetName())
 		}
 		want := []string{

@@ -40,32 +40,31 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// What TestThousandShards promises. The machine that it runs on may be busy with other tests, so one of a hundred shards has the same bounds,
-// and of several deaths at once it is the one in the middle that has to be found in the promised time.
+// Limits for TestThousandShards. The machine may be busy with other tests, so the 100-shard run has the same limits, and detectWithin applies to the median of simultaneous failures.
 const (
 	detectWithin = 2 * time.Second
-	// detectWorst is for a single one, which such a machine may hold up.
+	// detectWorst limits any single detection, which a busy machine may delay.
 	detectWorst = 5 * time.Second
-	// memoryBound is for a thousand shards, and for what fewer would need if there were so many.
+	// memoryBound applies to a thousand shards. Smaller runs are extrapolated.
 	memoryBound = 500 << 20
 	// perKeyspace is how many shards a keyspace has.
 	perKeyspace = 100
-	// agentsVariable makes this program be the agents, of as many shards as its value says.
+	// agentsVariable makes the test binary run simulated agents. Its value is the number of shards.
 	agentsVariable = "PELORUS_TEST_AGENTS"
 )
 
-// tabletsOf are the tablets of each shard: a primary and two replicas.
+// tabletsOf returns the tablets of each shard: a primary and two replicas.
 func tabletsOf() []string { return []string{et.Primary, et.Near, et.Far} }
 
-// number is the number of a tablet in the cluster, and so its alias, of shard i and its name in evidencetest.
-func number(i int, name string) uint32 { return uint32(10*i) + uint32(name[2]-'0') + 10 }
+// tabletUID returns a cluster-wide UID for the evidencetest tablet name in shard i.
+func tabletUID(i int, name string) uint32 { return uint32(10*i) + uint32(name[2]-'0') + 10 }
 
-func alias(i int, name string) string { return fmt.Sprintf("zone1-%d", number(i, name)) }
+func alias(i int, name string) string { return fmt.Sprintf("zone1-%d", tabletUID(i, name)) }
 
-// serverPort is where a tablet's server would listen. Nobody does: all are below the ports that clients get.
-func serverPort(i int, name string) uint32 { return 10_000 + number(i, name) }
+// serverPort returns a tablet's MySQL port. Nothing listens on it, and it is below the ephemeral port range.
+func serverPort(i int, name string) uint32 { return 10_000 + tabletUID(i, name) }
 
-// shardAt is what is seen of shard i, with names and addresses of its own.
+// shardAt returns the simulated state of shard i, with unique aliases and addresses.
 func shardAt(i int) *et.Shard {
 	s := et.New("mysql")
 	rename := func(name *string) *string { return proto.String(alias(i, *name)) }
@@ -81,7 +80,7 @@ func shardAt(i int) *et.Shard {
 	return s
 }
 
-// agents are simulated agents: each listens on a port of its own and sends its status twice a second.
+// agents holds the simulated agents. Each listens on its own port and sends its status twice a second.
 type agents struct {
 	mu     sync.Mutex
 	shards []*et.Shard
@@ -89,7 +88,7 @@ type agents struct {
 	wake []chan struct{}
 }
 
-type simulated struct {
+type simulatedAgent struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
 	all   *agents
 	shard int
@@ -97,7 +96,7 @@ type simulated struct {
 }
 
 // WatchStatus implements the service.
-func (s simulated) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
+func (s simulatedAgent) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -123,7 +122,7 @@ func (s simulated) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.
 	}
 }
 
-// runAgents is the program of the child: it prints the agents' ports and kills primaries as it is told, until its input ends.
+// runAgents is the main function of the child process. It prints the agents' ports, then kills the primaries of the shards named on standard input until EOF.
 func runAgents(shards int) error {
 	all := &agents{}
 	var ports [][]int
@@ -136,7 +135,7 @@ func runAgents(shards int) error {
 				return err
 			}
 			mux := http.NewServeMux()
-			mux.Handle(tabletv1connect.NewTabletServiceHandler(simulated{all: all, shard: i, name: name}))
+			mux.Handle(tabletv1connect.NewTabletServiceHandler(simulatedAgent{all: all, shard: i, name: name}))
 			protocols := new(http.Protocols)
 			protocols.SetUnencryptedHTTP2(true)
 			srv := &http.Server{Handler: mux, Protocols: protocols, ReadHeaderTimeout: time.Minute}
@@ -165,21 +164,21 @@ func runAgents(shards int) error {
 	return in.Err()
 }
 
-// node is a control node over many shards, with the parts of it that are real: fleet, loop, tries of servers.
+// node is a control node for many shards. The fleet, the orchestrator and the server probes are real.
 type node struct {
 	t     *testing.T
 	child io.Writer
 
-	mu    sync.Mutex
-	begun map[string]time.Time
+	mu      sync.Mutex
+	started map[string]time.Time
 }
 
 func (n *node) Begin(_ context.Context, req run.Request) (*workflowv1.Workflow, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	scope := req.Evidence.GetScope()
-	if _, again := n.begun[scope]; !again {
-		n.begun[scope] = time.Now()
+	if _, again := n.started[scope]; !again {
+		n.started[scope] = time.Now()
 	}
 	if req.Kind != "emergency_reparent" {
 		n.t.Errorf("%s for %s", req.Kind, scope)
@@ -192,21 +191,21 @@ func (n *node) Decline(_ context.Context, p workflow.Plan, _ uint32) error {
 	return nil
 }
 
-func (n *node) Elsewhere(string) (string, time.Duration) { return "", 0 }
+func (n *node) CheckOwner(string) (string, time.Duration) { return "", 0 }
 
 func (n *node) Fire(context.Context, hooks.Event) {}
 
 func (n *node) since(shard string, t time.Time) (time.Duration, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	at, ok := n.begun[shard]
+	at, ok := n.started[shard]
 	return at.Sub(t), ok
 }
 
-// path is KEYSPACE/SHARD of shard i.
-func path(i int) string { keyspace, shard := place(i); return keyspace + "/" + shard }
+// path returns KEYSPACE/SHARD for shard i.
+func path(i int) string { keyspace, shard := shardName(i); return keyspace + "/" + shard }
 
-func place(i int) (keyspace, shard string) {
+func shardName(i int) (keyspace, shard string) {
 	from, to := fmt.Sprintf("%04x", 0x100*(i%perKeyspace)), fmt.Sprintf("%04x", 0x100*(i%perKeyspace+1))
 	if i%perKeyspace == 0 {
 		from = ""
@@ -217,26 +216,24 @@ func place(i int) (keyspace, shard string) {
 	return fmt.Sprintf("k%d", i/perKeyspace), from + "-" + to
 }
 
-// TestThousandShards: a node watches a thousand shards of agents that report twice a second: what dies is found soon, nothing else is
-// done, and the node stays small. In its short form it is a hundred, and under the race detector, which makes all of it ten times
-// as slow, twenty: agents that do not get to report in time are rightly missed.
+// TestThousandShards has one node watch a thousand shards whose agents report twice a second. Failures must be detected quickly, without spurious recoveries and with bounded memory. The short run uses a hundred shards. Under the race detector, which is ten times slower, it uses twenty, because agents that report late would correctly be flagged.
 func TestThousandShards(t *testing.T) {
-	shards, calm := 100, 3*time.Second
+	shards, idle := 100, 3*time.Second
 	switch {
 	case raceEnabled:
 		shards = 20
 	case os.Getenv("PELORUS_LONG") != "":
-		shards, calm = 1000, 30*time.Second
+		shards, idle = 1000, 30*time.Second
 	}
-	empty := needed()
-	n := &node{t: t, begun: map[string]time.Time{}}
+	empty := liveMemory()
+	n := &node{t: t, started: map[string]time.Time{}}
 	tp := n.records(shards, n.spawn(shards))
 	dialer := fleet.NewDialer()
 	defer dialer.Close()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	f := fleet.New(tp, dialer, log)
+	f := fleet.NewFleet(tp, dialer, log)
 	l, err := loop.New(loop.Config{
-		Name: "c1", Release: "0.2.0", Topo: tp, Fleet: f, Share: n, Workflows: n, Journal: n, Servers: loop.Prober{}, Hooks: n, Log: log,
+		Name: "c1", Release: "0.2.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n, Servers: loop.Prober{}, Hooks: n, Log: log,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -247,17 +244,17 @@ func TestThousandShards(t *testing.T) {
 	wg.Go(func() { f.Run(ctx) })
 	wg.Go(func() { l.Run(ctx) })
 	defer func() { cancel(); wg.Wait() }()
-	n.await("all shards to be known", func() error { return n.calm(l, shards) })
+	n.await("all shards to be known", func() error { return n.checkHealthy(l, shards) })
 
 	cpu, began := cpuTime(t), time.Now()
-	<-time.After(calm)
-	// On a busy machine an agent may be late, which is found and no reason to do anything.
-	n.await("all shards to be well", func() error { return n.calm(l, shards) })
-	if n.mu.Lock(); len(n.begun) > 0 {
-		t.Errorf("begun in a calm cluster: %v", n.begun)
+	<-time.After(idle)
+	// On a busy machine an agent may report late. That produces a finding but no recovery.
+	n.await("all shards to be healthy", func() error { return n.checkHealthy(l, shards) })
+	if n.mu.Lock(); len(n.started) > 0 {
+		t.Errorf("recoveries started in a healthy cluster: %v", n.started)
 	}
 	n.mu.Unlock()
-	share := float64(cpuTime(t)-cpu) / float64(time.Since(began))
+	cpuFraction := float64(cpuTime(t)-cpu) / float64(time.Since(began))
 
 	n.kill(7)
 	n.detected("one primary", 7)
@@ -267,17 +264,17 @@ func TestThousandShards(t *testing.T) {
 	}
 	n.kill(many...)
 	n.detected("a tenth of all primaries", many...)
-	if n.mu.Lock(); len(n.begun) != len(many)+1 {
-		t.Errorf("%d recoveries, want %d", len(n.begun), len(many)+1)
+	if n.mu.Lock(); len(n.started) != len(many)+1 {
+		t.Errorf("%d recoveries, want %d", len(n.started), len(many)+1)
 	}
 	n.mu.Unlock()
 	used := resident(t)
-	thousand := (needed() - empty) * 1000 / shards
+	thousand := (liveMemory() - empty) * 1000 / shards
 	if max(used, thousand) > memoryBound && !raceEnabled {
 		t.Errorf("%d shards take %d MB, and a thousand need %d: want %d at most", shards, used>>20, thousand>>20, memoryBound>>20)
 	}
-	t.Logf("%d shards, %d agents: %.0f %% of a core while calm, %d MB (a thousand need %d), %d goroutines",
-		shards, shards*len(tabletsOf()), 100*share, used>>20, thousand>>20, runtime.NumGoroutine())
+	t.Logf("%d shards, %d agents: %.0f %% of a core while idle, %d MB (%d extrapolated to a thousand), %d goroutines",
+		shards, shards*len(tabletsOf()), 100*cpuFraction, used>>20, thousand>>20, runtime.NumGoroutine())
 }
 
 // spawn starts the agents and returns their ports.
@@ -315,7 +312,7 @@ func (n *node) spawn(shards int) [][]int {
 	return ports
 }
 
-// records makes the topology of the shards.
+// records creates the topology records for the shards.
 func (n *node) records(shards int, ports [][]int) *topo.Topo {
 	n.t.Helper()
 	store := mem.New()
@@ -331,7 +328,7 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 	lease, err := tp.Grant(ctx, time.Hour)
 	must(err)
 	for i := range shards {
-		keyspace, shard := place(i)
+		keyspace, shard := shardName(i)
 		if i%perKeyspace == 0 {
 			must(tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: &keyspace}))
 		}
@@ -343,7 +340,7 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 		}))
 		seen := shardAt(i)
 		for j, name := range tabletsOf() {
-			uid := number(i, name)
+			uid := tabletUID(i, name)
 			must(tp.CreateTablet(ctx, &topov1.Tablet{
 				Alias: proto.String(alias(i, name)), Cell: proto.String("zone1"), Uid: &uid, Keyspace: &keyspace, Shard: &shard, Type: seen.Record(name).Type,
 				Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(serverPort(i, name)), AgentPort: proto.Uint32(uint32(ports[i][j])),
@@ -355,17 +352,17 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 	return tp
 }
 
-// calm says whether all shards are watched, all agents heard, and nothing is found.
-func (n *node) calm(l *loop.Loop, shards int) error {
+// checkHealthy returns an error unless all shards are watched, all agents have reported, and there are no findings.
+func (n *node) checkHealthy(l *loop.Orchestrator, shards int) error {
 	for i := range shards {
-		keyspace, shard := place(i)
+		keyspace, shard := shardName(i)
 		v, ok := l.Shard(keyspace, shard)
 		if !ok || v.At.IsZero() {
 			return fmt.Errorf("%s is not watched", path(i))
 		}
 		for _, o := range v.Input.Evidence.Reports {
 			if o.Status == nil {
-				return fmt.Errorf("of a tablet of %s nothing is heard", path(i))
+				return fmt.Errorf("a tablet of %s has not reported", path(i))
 			}
 		}
 		if len(v.Findings) > 0 {
@@ -387,7 +384,7 @@ func (n *node) kill(shards ...int) {
 func (n *node) detected(what string, shards ...int) {
 	n.t.Helper()
 	began := time.Now()
-	n.await("the recoveries after the death of "+what, func() error {
+	n.await("the recoveries after the failure of "+what, func() error {
 		for _, i := range shards {
 			if _, ok := n.since(path(i), began); !ok {
 				return errors.New("none for " + path(i))
@@ -402,13 +399,13 @@ func (n *node) detected(what string, shards ...int) {
 	}
 	slices.Sort(took)
 	median, worst := took[len(took)/2], took[len(took)-1]
-	n.t.Logf("death of %s: recoveries begun after %s, at most %s", what, median.Round(time.Millisecond), worst.Round(time.Millisecond))
-	most := detectWorst
-	if os.Getenv("PELORUS_LONG") != "" { // the long form has the machine to itself
-		most = detectWithin
+	n.t.Logf("failure of %s: recoveries started after %s (median), %s (maximum)", what, median.Round(time.Millisecond), worst.Round(time.Millisecond))
+	limit := detectWorst
+	if os.Getenv("PELORUS_LONG") != "" { // the long run has the machine to itself
+		limit = detectWithin
 	}
-	if late := worst > most || len(took) > 1 && median > detectWithin; late && !raceEnabled {
-		n.t.Errorf("death of %s: found after %s, the last after %s, want %s and %s at most", what, median, worst, detectWithin, most)
+	if late := worst > limit || len(took) > 1 && median > detectWithin; late && !raceEnabled {
+		n.t.Errorf("failure of %s: detected after %s (median) and %s (maximum), want at most %s and %s", what, median, worst, detectWithin, limit)
 	}
 }
 
@@ -428,7 +425,7 @@ func (n *node) await(what string, ok func() error) {
 	}
 }
 
-// cpuTime is what this process has used of the processors.
+// cpuTime returns the CPU time that this process has used.
 func cpuTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage
@@ -438,9 +435,8 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// needed is how many bytes this process needs for what is alive in it: the heap grows to twice that before it is collected. Other than what is
-// resident, that grows with the number of shards alone. What is thrown away during a collection counts as alive in it, so the least of some is taken.
-func needed() int {
+// liveMemory estimates the bytes needed for live data as the stacks plus twice the heap, which doubles between collections. Unlike the resident size, this depends only on the number of shards. Garbage created during a collection counts as live, so it takes the minimum of several samples.
+func liveMemory() int {
 	least := math.MaxInt
 	for range 5 {
 		runtime.GC()
@@ -451,7 +447,7 @@ func needed() int {
 	return least
 }
 
-// resident is how many bytes of memory this process has.
+// resident returns the resident set size of this process in bytes.
 func resident(t *testing.T) int {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/statm")

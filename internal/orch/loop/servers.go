@@ -19,37 +19,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// tryTime is how long a server may take to answer before it counts as silent.
-const tryTime = time.Second
+// probeTimeout is how long a server may take to respond before it counts as silent.
+const probeTimeout = time.Second
 
-// ErrNoAddress says that a tablet has not said where its server is.
+// ErrNoAddress indicates that the tablet record has no MySQL port.
 var ErrNoAddress = errors.New("the topology has no address for the server")
 
-// Prober tries servers by logging in as the dba.
+// Prober probes servers by logging in with the dba account.
 type Prober struct {
 	Login credentials.Login
 }
 
-// Try logs in and out again. An error of the server's own is an answer too, and nil is returned.
-func (p Prober) Try(ctx context.Context, t *topov1.Tablet) error {
+// Probe connects to the server and disconnects. A MySQL error counts as a response and results in nil.
+func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	if t.GetMysqlPort() == 0 {
 		return ErrNoAddress
 	}
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
-	conn, err := client.Dial(ctx, client.Config{Addr: addr, User: p.Login.User, Password: p.Login.Password, ConnectTimeout: tryTime})
-	var answer *wire.MySQLError
+	conn, err := client.Dial(ctx, client.Config{Addr: addr, User: p.Login.User, Password: p.Login.Password, ConnectTimeout: probeTimeout})
+	var serverErr *wire.MySQLError
 	switch {
 	case err == nil:
-		_ = conn.Close() // it has answered
+		_ = conn.Close() // the server has responded
 		return nil
-	case errors.As(err, &answer):
+	case errors.As(err, &serverErr):
 		return nil
 	}
-	return fmt.Errorf("try the server of %s: %w", t.GetAlias(), err)
+	return fmt.Errorf("probe the server of %s: %w", t.GetAlias(), err)
 }
 
-// claim finds a tablet about which something is to be found out, and notes that it is under way; nil if it is already.
-func (w *watcher) claim(busy map[string]bool, alias string, tablets []*topov1.Tablet) *topov1.Tablet {
+// markInFlight marks alias in busy and returns its tablet record. It returns nil if the tablet is unknown or already marked.
+func (w *watcher) markInFlight(busy map[string]bool, alias string, tablets []*topov1.Tablet) *topov1.Tablet {
 	i := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool { return t.GetAlias() == alias })
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -60,76 +60,76 @@ func (w *watcher) claim(busy map[string]bool, alias string, tablets []*topov1.Ta
 	return tablets[i]
 }
 
-// ask has an agent say how its server is; what comes of it is heard as all that agents say.
-func (w *watcher) ask(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
+// poll fetches an agent's status in the background. The result arrives through the Fleet like any other report.
+func (w *watcher) poll(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
 	select {
-	case w.loop.asks <- struct{}{}:
+	case w.orch.pollSlots <- struct{}{}:
 	default:
 		return
 	}
-	tablet := w.claim(w.asking, alias, tablets)
+	tablet := w.markInFlight(w.polling, alias, tablets)
 	if tablet == nil {
-		<-w.loop.asks
+		<-w.orch.pollSlots
 		return
 	}
 	wg.Go(func() {
-		defer func() { <-w.loop.asks }()
-		w.loop.cfg.Fleet.Ask(ctx, tablet)
+		defer func() { <-w.orch.pollSlots }()
+		w.orch.cfg.Fleet.Poll(ctx, tablet)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		delete(w.asking, alias)
+		delete(w.polling, alias)
 	})
 }
 
-// try finds out whether a server answers, and looks at the shard again when that is known.
-func (w *watcher) try(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
-	tablet := w.claim(w.trying, alias, tablets)
+// probe probes a server in the background and wakes the watcher if its reachability has changed.
+func (w *watcher) probe(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
+	tablet := w.markInFlight(w.probing, alias, tablets)
 	if tablet == nil {
 		return
 	}
 	wg.Go(func() {
-		contact, known := w.contact(ctx, tablet)
+		contact, known := w.probeOnce(ctx, tablet)
 		w.mu.Lock()
-		delete(w.trying, alias)
+		delete(w.probing, alias)
 		changed := false
 		if known {
 			before, had := w.servers[alias].Get()
-			changed = !had || before.Standing != contact.Standing
+			changed = !had || before.Reachability != contact.Reachability
 			if !changed {
 				contact.Since = before.Since
 			}
-			w.servers[alias] = fact.Known(contact, time.Now(), w.loop.cfg.Name)
+			w.servers[alias] = fact.Known(contact, time.Now(), w.orch.cfg.Name)
 		}
 		w.mu.Unlock()
 		if changed {
-			w.stir()
+			w.wake()
 		}
 	})
 }
 
-// contact tries a server once; false if nothing follows from it.
-func (w *watcher) contact(ctx context.Context, t *topov1.Tablet) (evidence.Contact, bool) {
+// probeOnce probes a server. It returns false if the result is inconclusive.
+func (w *watcher) probeOnce(ctx context.Context, t *topov1.Tablet) (evidence.Contact, bool) {
 	select {
-	case w.loop.tries <- struct{}{}:
-		defer func() { <-w.loop.tries }()
+	case w.orch.probeSlots <- struct{}{}:
+		defer func() { <-w.orch.probeSlots }()
 	case <-ctx.Done():
 		return evidence.Contact{}, false
 	}
 	began := time.Now()
-	attempt, cancel := context.WithTimeout(ctx, tryTime)
-	err := w.loop.cfg.Servers.Try(attempt, t)
+	attempt, cancel := context.WithTimeout(ctx, probeTimeout)
+	err := w.orch.cfg.Servers.Probe(attempt, t)
 	cancel()
 	now := time.Now()
-	c := evidence.Contact{Standing: standing(err), Since: now}
-	// What took much longer than it may was stopped together with this node: it says nothing about the server.
-	return c, ctx.Err() == nil && now.Sub(began) < 2*tryTime && !errors.Is(err, ErrNoAddress)
+	c := evidence.Contact{Reachability: reachabilityOf(err), Since: now}
+	// If the probe far exceeded its timeout, this node was paused, and the result is no evidence about the server.
+	return c, ctx.Err() == nil && now.Sub(began) < 2*probeTimeout && !errors.Is(err, ErrNoAddress)
 }
 
-// standing is what an attempt says that ended with err.
-func standing(err error) evidence.Standing {
+// reachabilityOf converts the result of a probe to a reachability.
+func reachabilityOf(err error) evidence.Reachability {
 	switch {
 	case err == nil:
-		return evidence.Answers
+		return evidence.Reachable
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return evidence.Refused
 	}

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestProber: a server that turns everybody away answers, one that accepts and says nothing does not.
+// TestProber checks that a server that rejects clients counts as reachable, and that one that accepts connections but sends nothing does not.
 func TestProber(t *testing.T) {
 	listen := func(serve func(net.Conn)) *topov1.Tablet {
 		t.Helper()
@@ -34,27 +34,27 @@ func TestProber(t *testing.T) {
 		}
 		return &topov1.Tablet{Alias: proto.String("zone1-1"), Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(uint32(ln.Addr().(*net.TCPAddr).Port))}
 	}
-	full := "\xff\x10\x04Too many connections" // error 1040, as both families send it instead of a greeting
+	full := "\xff\x10\x04Too many connections" // error 1040, sent by both flavors instead of a handshake
 	for name, tt := range map[string]struct {
 		tablet *topov1.Tablet
 		ok     func(error) bool
 	}{
-		"an error of its own": {listen(func(c net.Conn) {
-			_, _ = c.Write(append([]byte{byte(len(full)), 0, 0, 0}, full...)) // whether it came is seen at the other side
+		"server error": {listen(func(c net.Conn) {
+			_, _ = c.Write(append([]byte{byte(len(full)), 0, 0, 0}, full...)) // the client detects a failed write
 			c.Close()
 		}), func(err error) bool { return err == nil }},
-		"nobody listens": {listen(nil), func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }},
-		"says nothing": {listen(func(c net.Conn) { t.Cleanup(func() { c.Close() }) }), func(err error) bool {
+		"connection refused": {listen(nil), func(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }},
+		"no handshake": {listen(func(c net.Conn) { t.Cleanup(func() { c.Close() }) }), func(err error) bool {
 			return err != nil && !errors.Is(err, syscall.ECONNREFUSED)
 		}},
 		"no address": {&topov1.Tablet{}, func(err error) bool { return errors.Is(err, loop.ErrNoAddress) }},
 	} {
 		limit := 20 * time.Second
-		if name == "says nothing" {
+		if name == "no handshake" {
 			limit = 300 * time.Millisecond
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		if err := (loop.Prober{}).Try(ctx, tt.tablet); !tt.ok(err) {
+		if err := (loop.Prober{}).Probe(ctx, tt.tablet); !tt.ok(err) {
 			t.Errorf("%s: %v", name, err)
 		}
 		cancel()

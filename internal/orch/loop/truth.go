@@ -16,70 +16,69 @@ import (
 )
 
 const (
-	// confirmEvery is how often the topology is asked whether it is there, one small read for all shards; confirmTime is what that may
-	// take. Four may fail before records count as unknown.
-	confirmEvery = time.Second
-	confirmTime  = time.Second
-	// source is who says what stands in the topology.
-	source = "topology"
+	// confirmInterval is how often the cache checks that the topology is available, with one small read for all shards. confirmTimeout limits that read. Four checks may fail before the records become unknown.
+	confirmInterval = time.Second
+	confirmTimeout  = time.Second
+	// topologySource is the source name of facts from the topology.
+	topologySource = "topology"
 )
 
-// truth is what the topology says besides the keyspaces' records, and when it last confirmed all of it.
-type truth struct {
+// topoCache is a watched copy of the leases, the policy and the recovery history. It also tracks when the topology last confirmed them.
+type topoCache struct {
 	topo *topo.Topo
 
 	mu sync.Mutex
-	// confirmed is when the last read was sent that was answered; zero if none was.
+	// confirmed is when the last successful read was sent, or zero if there was none.
 	confirmed time.Time
-	// leases, policy and book are nil until they are known.
-	leases map[string]*topov1.Lease
-	policy *orchv1.Policy
-	book   *ledger.Book
+	// leases, policy and history are nil until they are first read.
+	leases  map[string]*topov1.Lease
+	policy  *orchv1.Policy
+	history *ledger.History
 }
 
-func newTruth(t *topo.Topo) *truth { return &truth{topo: t} }
+func newTopoCache(t *topo.Topo) *topoCache { return &topoCache{topo: t} }
 
-// news is what has changed.
-type news struct {
-	// all says that it may concern every shard; otherwise shards are the ones that it does, as KEYSPACE/SHARD.
+// cacheUpdate describes a change in the cache.
+type cacheUpdate struct {
+	// all is true if the change may affect every shard. Otherwise shards lists the affected ones as KEYSPACE/SHARD.
 	all    bool
 	shards []string
-	// ended are recoveries that have ended since the first news.
+	// ended holds the outcomes of newly finished recoveries. It is empty for the initial read.
 	ended map[analysis.Recovery][]recovery.Outcome
 }
 
-// run watches until ctx ends, and tells what has changed.
-func (t *truth) run(ctx context.Context, tell func(news)) {
+// run watches the topology and calls notify for each change until ctx is done.
+func (t *topoCache) run(ctx context.Context, notify func(cacheUpdate)) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
 		for leases := range t.topo.WatchLeases(ctx) {
-			tell(t.setLeases(leases))
+			notify(t.setLeases(leases))
 		}
 	})
 	wg.Go(func() {
-		for policy := range t.topo.WatchPolicy(ctx) {
+		for rec := range t.topo.WatchPolicy(ctx) {
 			t.mu.Lock()
-			t.policy = policy
+			t.policy = rec
 			t.mu.Unlock()
-			tell(news{all: true})
+			notify(cacheUpdate{all: true})
 		}
 	})
 	wg.Go(func() {
 		for view := range t.topo.WatchWorkflows(ctx) {
-			tell(t.setBook(view))
+			notify(t.setHistory(view))
 		}
 	})
 	t.confirm(ctx)
 }
 
-// confirm asks the topology again and again.
-func (t *truth) confirm(ctx context.Context) {
-	tick := time.NewTicker(confirmEvery)
+// confirm periodically checks that the topology is available.
+func (t *topoCache) confirm(ctx context.Context) {
+	tick := time.NewTicker(confirmInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		sent := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, confirmTime)
+		attempt, cancel := context.WithTimeout(ctx, confirmTimeout)
 		err := t.topo.Confirm(attempt)
 		cancel()
 		if err == nil {
@@ -94,17 +93,17 @@ func (t *truth) confirm(ctx context.Context) {
 	}
 }
 
-func (t *truth) setLeases(leases map[string]*topov1.Lease) news {
+func (t *topoCache) setLeases(leases map[string]*topov1.Lease) cacheUpdate {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before := t.leases
 	t.leases = leases
 	if before == nil {
-		return news{all: true}
+		return cacheUpdate{all: true}
 	}
-	var n news
+	var n cacheUpdate
 	for name, l := range leases {
-		if before[name] != l { // records that have not changed are the same
+		if before[name] != l { // unchanged records keep their pointer
 			n.shards = append(n.shards, name)
 		}
 	}
@@ -116,29 +115,29 @@ func (t *truth) setLeases(leases map[string]*topov1.Lease) news {
 	return n
 }
 
-func (t *truth) setBook(view *topo.WorkflowsView) news {
+func (t *topoCache) setHistory(view *topo.WorkflowsView) cacheUpdate {
 	t.mu.Lock()
-	before := t.book
+	before := t.history
 	t.mu.Unlock()
-	book := ledger.Read(view, before, time.Now())
+	history := ledger.ReadHistory(view, before, time.Now())
 	t.mu.Lock()
-	t.book = book
+	t.history = history
 	t.mu.Unlock()
 	if before == nil {
-		return news{all: true}
+		return cacheUpdate{all: true}
 	}
-	return news{shards: book.Changed(before), ended: book.Ended(before)}
+	return cacheUpdate{shards: history.Changed(before), ended: history.Ended(before)}
 }
 
-// confirmedAt is when the topology last confirmed what it says; zero if it never did.
-func (t *truth) confirmedAt() time.Time {
+// confirmedAt returns when the topology last confirmed its records, or zero if it never has.
+func (t *topoCache) confirmedAt() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.confirmed
 }
 
-// lease is who holds the lease of a shard's reign. It is unknown if nobody does and the primary's agent may be one that holds none.
-func (t *truth) lease(name string, holdsLeases bool) fact.Fact[evidence.Lease] {
+// lease returns a shard's primary lease. An absent lease is unknown unless the primary's agent is known to hold leases.
+func (t *topoCache) lease(name string, holdsLeases bool) fact.Fact[evidence.Lease] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	rec := t.leases[name]
@@ -151,20 +150,19 @@ func (t *truth) lease(name string, holdsLeases bool) fact.Fact[evidence.Lease] {
 	return evidence.LeaseOf(rec, t.confirmed)
 }
 
-// ledger is what is written down about a shard's recoveries. What the topology has not confirmed lately, and since this node's machine was
-// suspended, is unknown.
-func (t *truth) ledger(keyspace, shard string, resumed, now time.Time) recovery.Ledger {
+// shardHistory returns the policy and recovery history of a shard. They are unknown unless the topology has confirmed them recently and after this host last resumed.
+func (t *topoCache) shardHistory(keyspace, shard string, resumed, now time.Time) recovery.History {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	most := min(evidence.RecordsMaxAge, now.Sub(resumed))
-	var l recovery.Ledger
+	maxAge := min(evidence.RecordsMaxAge, now.Sub(resumed))
+	var l recovery.History
 	if t.policy != nil {
-		l.Policy = fact.Known(ledger.Policy(t.policy), t.confirmed, source).Fresh(now, most)
+		l.Policy = fact.Known(ledger.FromRecord(t.policy), t.confirmed, topologySource).Fresh(now, maxAge)
 	}
-	if t.book != nil {
-		l.Running = fact.Known(t.book.Running(keyspace, shard), t.confirmed, source).Fresh(now, most)
-		l.Copying, l.Vetoed = t.book.Copying(), t.book.Vetoed(keyspace, shard)
-		l.Past = fact.Known(t.book.Past(keyspace, shard, t.policy), t.confirmed, source).Fresh(now, most)
+	if t.history != nil {
+		l.Running = fact.Known(t.history.Running(keyspace, shard), t.confirmed, topologySource).Fresh(now, maxAge)
+		l.Copying, l.Vetoed = t.history.Copying(), t.history.Vetoed(keyspace, shard)
+		l.Past = fact.Known(t.history.Past(keyspace, shard, t.policy), t.confirmed, topologySource).Fresh(now, maxAge)
 	}
 	return l
 }

@@ -19,27 +19,27 @@ import (
 	"github.com/pelorusdb/pelorus/internal/standstill"
 )
 
-// Events that an operator can find later.
+// Log event names.
 const (
-	eventFinding  obs.EventName = "finding"
-	eventOver     obs.EventName = "finding_over"
-	eventBegun    obs.EventName = "recovery_begun"
-	eventNotBegun obs.EventName = "recovery_not_begun"
+	eventFinding        obs.EventName = "finding"
+	eventFindingCleared obs.EventName = "finding_over"
+	eventStarted        obs.EventName = "recovery_begun"
+	eventStartFailed    obs.EventName = "recovery_not_begun"
 )
 
-// minPause is the least time between two looks at a shard, however much comes in.
-const minPause = 10 * time.Millisecond
+// minStepInterval is the minimum time between two analysis passes over a shard.
+const minStepInterval = 10 * time.Millisecond
 
-// records are those of one shard. They are shared, and not written to.
+// records holds the topology records of one shard. They are shared and must not be modified.
 type records struct {
 	keyspace *topov1.Keyspace
 	shard    *topov1.Shard
 	tablets  []*topov1.Tablet
 }
 
-// watcher looks after one shard. Its goroutine is run; begun recoveries and tried servers have their own.
+// watcher analyzes one shard in the run goroutine. It starts recoveries and probes servers in separate goroutines.
 type watcher struct {
-	loop            *Loop
+	orch            *Orchestrator
 	keyspace, shard string
 	name            string
 	log             *slog.Logger
@@ -47,35 +47,35 @@ type watcher struct {
 	woken           chan struct{}
 	declines        declines
 
-	// state, clocks and told belong to run; clocks are those of the step before.
+	// Only run uses state, clocks and reported. clocks is the reading from the previous step.
 	state  decision.State
 	clocks standstill.Reading
-	// resumed is when the machine went on after it was last suspended.
-	resumed time.Time
-	told    map[string]string
+	// resumed is when the host last resumed from suspension.
+	resumed  time.Time
+	reported map[string]string
 
 	mu      sync.Mutex
 	records records
-	// servers is what came of the tries of servers, by alias; trying says which are under way, asking which agents are being asked.
+	// servers holds the probe results by alias. probing and polling mark the probes and polls in flight.
 	servers map[string]fact.Fact[evidence.Contact]
-	trying  map[string]bool
-	asking  map[string]bool
-	// beginning says that a recovery is being begun: hooks may take their time to admit it. attempts are the last ones, by finding.
-	beginning bool
-	attempts  map[string]attemptToBegin
-	view      View
+	probing map[string]bool
+	polling map[string]bool
+	// starting is true while a recovery is being submitted, which hooks can delay. attempts holds the last start attempt by finding key.
+	starting bool
+	attempts map[string]startAttempt
+	view     View
 }
 
-func newWatcher(l *Loop, keyspace, shard string, r records, stop context.CancelFunc) *watcher {
+func newWatcher(l *Orchestrator, keyspace, shard string, r records, stop context.CancelFunc) *watcher {
 	name := keyspace + "/" + shard
 	return &watcher{
-		loop: l, keyspace: keyspace, shard: shard, name: name, log: l.cfg.Log.With("shard", name), stop: stop, woken: make(chan struct{}, 1),
-		told: map[string]string{}, records: r, servers: map[string]fact.Fact[evidence.Contact]{}, trying: map[string]bool{}, asking: map[string]bool{},
-		attempts: map[string]attemptToBegin{},
+		orch: l, keyspace: keyspace, shard: shard, name: name, log: l.cfg.Log.With("shard", name), stop: stop, woken: make(chan struct{}, 1),
+		reported: map[string]string{}, records: r, servers: map[string]fact.Fact[evidence.Contact]{}, probing: map[string]bool{}, polling: map[string]bool{},
+		attempts: map[string]startAttempt{},
 	}
 }
 
-// update takes the records as they stand now.
+// update replaces the shard's records and wakes the watcher if they have changed.
 func (w *watcher) update(r records) {
 	w.mu.Lock()
 	same := w.records.shard == r.shard && w.records.keyspace == r.keyspace && sameTablets(w.records.tablets, r.tablets)
@@ -85,11 +85,11 @@ func (w *watcher) update(r records) {
 	})
 	w.mu.Unlock()
 	if !same {
-		w.stir()
+		w.wake()
 	}
 }
 
-// sameTablets compares records, which are the same as long as they have not changed, in any order.
+// sameTablets reports whether a and b hold the same records in any order. Unchanged records keep their pointer.
 func sameTablets(a, b []*topov1.Tablet) bool {
 	if len(a) != len(b) {
 		return false
@@ -101,21 +101,21 @@ func sameTablets(a, b []*topov1.Tablet) bool {
 	return !slices.ContainsFunc(b, func(t *topov1.Tablet) bool { return !known[t] })
 }
 
-// stir makes the watcher look at once.
-func (w *watcher) stir() {
+// wake requests an immediate analysis pass.
+func (w *watcher) wake() {
 	select {
 	case w.woken <- struct{}{}:
-	default: // it is about to
+	default: // already requested
 	}
 }
 
-func (w *watcher) look() View {
+func (w *watcher) latestView() View {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.view
 }
 
-// run looks at the shard when something has changed, and when time alone may have changed something, until ctx ends.
+// run analyzes the shard after each change and at each deadline until ctx is done.
 func (w *watcher) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -128,7 +128,7 @@ func (w *watcher) run(ctx context.Context) {
 			return
 		case <-timer.C:
 		case <-w.woken:
-			if wait := minPause - time.Since(last); wait > 0 {
+			if wait := minStepInterval - time.Since(last); wait > 0 {
 				timer.Reset(wait)
 				continue
 			}
@@ -138,49 +138,49 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-// step looks once and does what comes of it; it returns when to look again at the latest.
+// step runs one analysis pass, performs the resulting actions, and returns the deadline for the next pass.
 func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) time.Time {
 	clocks := standstill.Read()
-	unseen := clocks.Unseen(w.clocks)
-	if w.clocks = clocks; unseen > evidence.MaxAge {
+	suspended := clocks.PausedSince(w.clocks)
+	if w.clocks = clocks; suspended > evidence.MaxAge {
 		w.resumed = now
 	}
 	in := w.gather(now)
-	in.Unseen = unseen
+	in.Suspended = suspended
 	state, actions := decision.Step(w.state, in, now)
 	w.state = state
 	w.mu.Lock()
-	w.view = View{At: now, Elsewhere: in.Elsewhere, Findings: actions.Findings, Input: in}
+	w.view = View{At: now, NotOwnerReason: in.NotOwnerReason, Findings: actions.Findings, Input: in}
 	w.mu.Unlock()
 	for _, alias := range actions.Probe {
-		w.try(ctx, wg, alias, in.Evidence.Tablets)
+		w.probe(ctx, wg, alias, in.Evidence.Tablets)
 	}
-	for _, alias := range actions.Ask {
-		w.ask(ctx, wg, alias, in.Evidence.Tablets)
+	for _, alias := range actions.Poll {
+		w.poll(ctx, wg, alias, in.Evidence.Tablets)
 	}
 	if actions.Changed {
-		w.tell(ctx, in, actions.Findings)
+		w.reportFindings(ctx, in, actions.Findings)
 	}
-	if actions.Begin != nil {
-		w.begin(ctx, wg, in, actions)
+	if actions.Start != nil {
+		w.startRecovery(ctx, wg, in, actions)
 	}
 	w.decline(ctx, wg, in, actions.Findings, now)
-	w.loop.metrics.step.Observe(time.Since(now).Seconds())
+	w.orch.metrics.step.Observe(time.Since(now).Seconds())
 	return actions.Next
 }
 
-// gather puts together what is known at this moment.
+// gather collects the current input for a decision.
 func (w *watcher) gather(now time.Time) decision.Input {
-	l := w.loop
+	l := w.orch
 	w.mu.Lock()
-	r, servers, beginning, refused := w.records, maps.Clone(w.servers), w.beginning, w.refused()
+	r, servers, starting, refused := w.records, maps.Clone(w.servers), w.starting, w.refused()
 	w.mu.Unlock()
 	in := evidence.Input{
 		Observer: l.cfg.Name, Release: l.cfg.Release, Keyspace: r.keyspace, Shard: r.shard, Tablets: r.tablets,
-		RecordsAt: l.truth.confirmedAt(), Reports: make(map[string]evidence.Observation, len(r.tablets)), Servers: servers,
+		RecordsAt: l.cache.confirmedAt(), Reports: make(map[string]evidence.Observation, len(r.tablets)), Servers: servers,
 	}
 	if in.Tablets == nil {
-		in.Tablets = []*topov1.Tablet{} // it is known that there are none
+		in.Tablets = []*topov1.Tablet{} // known to be empty; nil would mean unknown
 	}
 	holdsLeases := false
 	for _, t := range r.tablets {
@@ -190,51 +190,50 @@ func (w *watcher) gather(now time.Time) decision.Input {
 			holdsLeases = evidence.HoldsLeases(o)
 		}
 	}
-	in.Lease = l.truth.lease(w.name, holdsLeases)
-	elsewhere, patience := l.cfg.Share.Elsewhere(w.name)
-	book := l.truth.ledger(w.keyspace, w.shard, w.resumed, now)
-	if elsewhere != "" {
-		book.Skew = ledger.MaxSkew
+	in.Lease = l.cache.lease(w.name, holdsLeases)
+	notOwner, takeoverDelay := l.cfg.Ownership.CheckOwner(w.name)
+	history := l.cache.shardHistory(w.keyspace, w.shard, w.resumed, now)
+	if notOwner != "" {
+		history.Skew = ledger.MaxHistorySkew
 	}
-	return decision.Input{Evidence: in, Ledger: book, Elsewhere: elsewhere, Patience: patience, Beginning: beginning, Refused: refused}
+	return decision.Input{Evidence: in, History: history, NotOwnerReason: notOwner, TakeoverDelay: takeoverDelay, Starting: starting, Refused: refused}
 }
 
-// tell writes to the log what was found and what is over, and tells the hooks. Of another node's shards that node tells, but
-// for what this one does in its place.
-func (w *watcher) tell(ctx context.Context, in decision.Input, findings []decision.Decided) {
-	mine := in.Elsewhere == ""
-	now := make(map[string]string, len(findings))
+// reportFindings logs new and cleared findings and notifies the hooks. A non-owner reports only the findings that it takes over.
+func (w *watcher) reportFindings(ctx context.Context, in decision.Input, findings []decision.Decided) {
+	owned := in.NotOwnerReason == ""
+	current := make(map[string]string, len(findings))
 	for _, d := range findings {
-		if d.Verdict == analysis.Unclear {
+		if d.Status == analysis.Unclear {
 			continue
 		}
-		key, says := d.Key(), d.Verdict.String()+": "+d.Ruling.Why
-		now[key] = says
-		if !mine && !d.Instead || w.told[key] == says {
+		key, summary := d.Key(), d.Status.String()+": "+d.Decision.Reason
+		current[key] = summary
+		if !owned && !d.Takeover || w.reported[key] == summary {
 			continue
 		}
-		if d.Verdict == analysis.Observed {
-			obs.Event(ctx, w.log, eventFinding, aboutFinding(d)...)
+		if d.Status == analysis.Observed {
+			obs.Event(ctx, w.log, eventFinding, findingAttrs(d)...)
 		} else {
-			obs.Warn(ctx, w.log, eventFinding, aboutFinding(d)...)
+			obs.Warn(ctx, w.log, eventFinding, findingAttrs(d)...)
 		}
-		w.loop.cfg.Hooks.Fire(ctx, hooks.Event{
+		w.orch.cfg.Hooks.Fire(ctx, hooks.Event{
 			Moment: hooks.Detected, Keyspace: w.keyspace, Shard: w.shard, Term: in.Evidence.Shard.GetTerm(), Tablet: d.Tablet,
-			Finding: string(d.Code), Says: d.Says, Verdict: d.Verdict.String(), Why: d.Ruling.Why, Cure: string(d.Cure), Will: &d.Ruling.Run,
-			Evidence: hooks.Evidence(w.evidence(d, findings, d.Ruling.Why)),
+			Finding: string(d.Code), Description: d.Description, Status: d.Status.String(), Reason: d.Decision.Reason, Action: string(d.Action), WillRun: &d.Decision.Run,
+			Evidence: hooks.Evidence(w.evidence(d, findings, d.Decision.Reason)),
 		})
 	}
-	for key := range w.told {
-		if _, still := now[key]; !still && mine {
-			obs.Event(ctx, w.log, eventOver, slog.String("finding", key))
+	for key := range w.reported {
+		if _, still := current[key]; !still && owned {
+			obs.Event(ctx, w.log, eventFindingCleared, slog.String("finding", key))
 		}
 	}
-	w.told = now
+	w.reported = current
 }
 
-func aboutFinding(d decision.Decided) []slog.Attr {
+func findingAttrs(d decision.Decided) []slog.Attr {
 	return []slog.Attr{
-		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("says", d.Says),
-		slog.String("verdict", d.Verdict.String()), slog.String("cure", string(d.Cure)), slog.String("why", d.Ruling.Why),
+		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("says", d.Description),
+		slog.String("verdict", d.Status.String()), slog.String("cure", string(d.Action)), slog.String("why", d.Decision.Reason),
 	}
 }

@@ -1,7 +1,6 @@
-// Package orchtest is a model of a shard for tests: servers as sets of transactions, each with an agent that answers by the
-// real protocol over a real socket.
+// Package orchtest simulates a shard for tests. Each server is a set of transactions, with an agent that serves the real RPC protocol on a real socket.
 //
-// It models what reparents depend on (positions, receivers, read-only, terms) and nothing else: no SQL runs here.
+// It models only what reparents depend on: positions, receivers, read_only and terms. It executes no SQL.
 package orchtest
 
 import (
@@ -31,70 +30,70 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// World is the servers of one shard and who replicates from whom.
-type World struct {
+// Model holds the simulated servers of one shard and their replication topology.
+type Model struct {
 	Keyspace, Shard string
 	mu              sync.Mutex
 	servers         map[string]*Server
 }
 
-// Server is a model server with its agent. Fields are read and changed under World's lock by its methods.
+// Server is a simulated server and its agent. The Model's mutex protects its fields.
 type Server struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
-	world  *World
+	model  *Model
 	http   *httptest.Server
 	Record *topov1.Tablet
 
-	alive    bool
-	mute     bool // the agent answers nothing
-	readOnly bool
-	fenced   bool
-	source   string // alias
-	receiver bool
-	blocked  bool   // cannot be made read-only by others
-	stuck    bool   // receives and does not apply
-	forgets  bool   // has lost what it received and not applied when it is next waited for
-	lags     string // the source of which nothing arrives
-	waiting  int    // so many more statuses leave out its last commit, which replicas have
-	term     uint64
+	alive         bool
+	mute          bool // the agent does not respond
+	readOnly      bool
+	fenced        bool
+	source        string // alias
+	receiver      bool
+	blocked       bool   // remote fencing cannot set read_only
+	applierStuck  bool   // receives but does not apply
+	losesRelayLog bool   // loses unapplied transactions at the next WaitPosition
+	stalledSource string // no data arrives from this source
+	pendingPolls  int    // statuses that will still omit the last commit
+	term          uint64
 	settings
-	data
-	demoted uint64        // the reign that the agent was told to end
-	bound   time.Duration // how long its promise counts
-	// received and applied count the transactions of each server.
+	cloneState
+	demoted   uint64        // the term in which the agent was demoted
+	grantLeft time.Duration // remaining time of its lease grant
+	// received and applied count transactions by originating server UUID.
 	received, applied map[string]uint64
 	fail              map[string]error
 	hang              map[string]bool
 	calls             []string
-	// SQL are the statements that ExecuteSql got.
+	// SQL lists the statements passed to ExecuteSql.
 	SQL []string
-	// IdleSessions are what Demote tells.
+	// IdleSessions is returned by Demote.
 	IdleSessions []uint32
 	// broken is the statement which fails.
 	broken string
-	// wake is closed and replaced at each change, called at each call.
+	// wake is closed and replaced on every state change, and called on every RPC.
 	wake, called chan struct{}
-	// awaited is how many calls of a name have been waited for.
+	// awaited counts, by RPC name, the calls that Await has consumed.
 	awaited map[string]int
 }
 
-// New makes a shard of replicas that are read-only and replicate from nobody, registered in the topology.
-func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string) *World {
+// New creates a shard of read-only replicas without a source and registers them in the topology.
+func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string) *Model {
 	t.Helper()
-	w := &World{Keyspace: keyspace, Shard: shard, servers: make(map[string]*Server)}
+	w := &Model{Keyspace: keyspace, Shard: shard, servers: make(map[string]*Server)}
 	for _, alias := range aliases {
 		cell, uid, err := topo.ParseAlias(alias)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s := &Server{
-			world: w, alive: true, readOnly: true, received: map[string]uint64{}, applied: map[string]uint64{},
+			model: w, alive: true, readOnly: true, received: map[string]uint64{}, applied: map[string]uint64{},
 			fail: map[string]error{}, hang: map[string]bool{},
 			wake: make(chan struct{}), called: make(chan struct{}), awaited: map[string]int{},
 		}
 		mux := http.NewServeMux()
-		mux.Handle(tabletv1connect.NewTabletServiceHandler(s, connect.WithInterceptors(s.gate())))
-		s.http = httptest.NewUnstartedServer(s.speaks(mux))
+		mux.Handle(tabletv1connect.NewTabletServiceHandler(s, connect.WithInterceptors(s.faultInterceptor())))
+		s.http = httptest.NewUnstartedServer(s.muteHandler(mux))
 		s.http.Config.Protocols = new(http.Protocols)
 		s.http.Config.Protocols.SetHTTP1(true)
 		s.http.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -125,13 +124,13 @@ func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string)
 	return w
 }
 
-// Reign makes alias the primary of a term, with all others replicating from it, as a finished reparent leaves them.
-func (w *World) Reign(alias string, term uint64) {
+// SetPrimary makes alias the primary of the given term and points all other servers at it, as a completed reparent would.
+func (w *Model) SetPrimary(alias string, term uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for a, s := range w.servers {
 		s.term, s.readOnly, s.source, s.receiver = term, a != alias, alias, true
-		s.settings = settings{rules: a == alias, reign: term, waits: a == alias, acks: a != alias, last: term, lord: alias}
+		s.settings = settings{isPrimary: a == alias, primaryTerm: term, semiSyncSource: a == alias, semiSyncReplica: a != alias, storedTerm: term, storedPrimary: alias}
 		if a == alias {
 			s.source, s.receiver = "", false
 		}
@@ -139,8 +138,8 @@ func (w *World) Reign(alias string, term uint64) {
 	}
 }
 
-// Do changes a server under the world's lock.
-func (w *World) Do(alias string, fn func(s *Server)) {
+// Do modifies a server under the model's mutex.
+func (w *Model) Do(alias string, fn func(s *Server)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	fn(w.servers[alias])
@@ -148,83 +147,82 @@ func (w *World) Do(alias string, fn func(s *Server)) {
 	w.servers[alias].changed()
 }
 
-// Kill makes a server dead; its agent lives.
+// Kill stops the server. Its agent keeps running.
 func (s *Server) Kill() { s.alive = false }
 
-// Mute makes the agent silent: calls break off without an answer.
+// Mute makes all calls fail without a response from the agent.
 func (s *Server) Mute() { s.mute = true }
 
-// Close ends the agent for good: nobody listens at its address any more.
+// Close stops the agent permanently, so that connections to it are refused.
 func (s *Server) Close() { _ = s.http.Listener.Close(); s.http.CloseClientConnections() }
 
-// Unmute lets the agent speak again.
+// Unmute reverses Mute.
 func (s *Server) Unmute() { s.mute = false }
 
-// Fence leaves a primary closed, as a control node does that dies in the middle of a hand-over.
+// Fence leaves a primary fenced, as if a control node had died during a planned reparent.
 func (s *Server) Fence() { s.readOnly, s.fenced = true, true }
 
 // StopReceiving stops the receiver as an operator would.
 func (s *Server) StopReceiving() { s.receiver = false }
 
-// Lag lets nothing more arrive from the present source, though the receiver runs.
-func (s *Server) Lag() { s.lags = s.source }
+// Lag stops data from arriving from the current source, although the receiver keeps running.
+func (s *Server) Lag() { s.stalledSource = s.source }
 
-// StopApplying lets the server receive and not apply.
-func (s *Server) StopApplying() { s.stuck = true }
+// StopApplying stalls the applier. The receiver keeps running.
+func (s *Server) StopApplying() { s.applierStuck = true }
 
-// ForgetReceived lets the server lose what it has received and not applied, as a MariaDB server does that is restarted, when
-// somebody next waits for it.
-func (s *Server) ForgetReceived() { s.forgets = true }
+// LoseRelayLog makes the server lose its unapplied transactions at the next WaitPosition, as a MariaDB restart does.
+func (s *Server) LoseRelayLog() { s.losesRelayLog = true }
 
 // BreakSQL makes one statement fail.
 func (s *Server) BreakSQL(sql string) { s.broken = sql }
 
-// Fail makes a call of the agent fail, such as "Promote"; nil mends it.
+// Fail makes the named RPC, such as "Promote", return err. A nil err clears the fault.
 func (s *Server) Fail(call string, err error) { s.fail[call] = err }
 
-// Promise makes the agent say that it is bound by a promise to the present reign.
-func (s *Server) Promise(d time.Duration) { s.bound = d }
+// SetLeaseGrant sets the remaining time that the agent reports for its lease grant to the current primary.
+func (s *Server) SetLeaseGrant(d time.Duration) { s.grantLeft = d }
 
-// Hang lets a call of the agent come to no end, such as "StopReceiver"; with false later ones answer again.
+// Hang sets whether future calls of the named RPC, such as "StopReceiver", block until they are canceled.
 func (s *Server) Hang(call string, hangs bool) { s.hang[call] = hangs }
 
-// Write commits a transaction on this server, whoever it is, and replicates it.
+// Write commits a transaction on this server, whatever its role, and replicates it.
 func (s *Server) Write() {
 	s.applied[s.uuid()]++
 	s.received[s.uuid()] = s.applied[s.uuid()]
 }
 
-// Commit begins a transaction that waits for its acknowledgement until the server's status was asked for so often. Replicas have it at once.
-func (s *Server) Commit(looks int) {
+// Commit starts a commit that waits for its semi-sync ACK for the given number of status requests. Replicas receive it immediately.
+func (s *Server) Commit(polls int) {
 	s.Write()
-	s.waiting = looks
+	s.pendingPolls = polls
 }
 
-// done are the transactions that the server has committed by its own account.
-func (s *Server) done() map[string]uint64 {
-	if s.waiting == 0 {
+// committed returns the transactions that the server reports as executed.
+func (s *Server) committed() map[string]uint64 {
+	if s.pendingPolls == 0 {
 		return s.applied
 	}
-	s.waiting--
+	s.pendingPolls--
 	done := maps.Clone(s.applied)
 	done[s.uuid()]--
 	return done
 }
 
-// settle lets replicas receive and apply what their sources have.
-func (w *World) settle() {
-	for range w.servers { // as many rounds as a chain can be long
+// settle propagates transactions from sources to their replicas.
+func (w *Model) settle() {
+	for range w.servers { // enough rounds for the longest chain
 		for _, s := range w.servers {
 			source := w.servers[s.source]
 			if source == nil || !s.alive || !source.alive {
 				continue
 			}
-			if s.receiver && s.lags != s.source {
+			if s.receiver && s.stalledSource != s.source {
 				for uuid, n := range source.applied {
 					s.received[uuid] = max(s.received[uuid], n)
 				}
 			}
-			if !s.stuck {
+			if !s.applierStuck {
 				for uuid, n := range s.received {
 					s.applied[uuid] = max(s.applied[uuid], n)
 				}
@@ -233,10 +231,10 @@ func (w *World) settle() {
 	}
 }
 
-// View is what a test may want to know of a server.
+// View is the state of a server that tests can inspect.
 type View struct {
 	ReadOnly, Receiver bool
-	// Demoted is the reign that the agent was told to end and must not open again.
+	// Demoted is the term in which the agent was demoted. It must not become writable again in that term.
 	Demoted uint64
 	Source  string
 	Term    uint64
@@ -245,8 +243,8 @@ type View struct {
 	SQL     []string
 }
 
-// Refused says whether nobody listens at the address of one of the servers, as its host would answer.
-func (w *World) Refused(_ context.Context, addr string) bool {
+// Refused reports whether a connection to the given server address would be refused.
+func (w *Model) Refused(_ context.Context, addr string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range w.servers {
@@ -257,19 +255,19 @@ func (w *World) Refused(_ context.Context, addr string) bool {
 	return true
 }
 
-// Look returns the state of a server.
-func (w *World) Look(alias string) View {
+// Inspect returns the state of a server.
+func (w *Model) Inspect(alias string) View {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.servers[alias]
 	return View{
-		ReadOnly: s.readOnly, Receiver: s.receiver, Demoted: s.demoted, Source: s.source, Term: s.term, Applied: set(s.applied),
+		ReadOnly: s.readOnly, Receiver: s.receiver, Demoted: s.demoted, Source: s.source, Term: s.term, Applied: formatGTIDSet(s.applied),
 		Calls: append([]string(nil), s.calls...), SQL: append([]string(nil), s.SQL...),
 	}
 }
 
-// Await waits until a server's agent has got a call that was not yet waited for.
-func (w *World) Await(t *testing.T, alias, call string) {
+// Await waits for a call of the named RPC that no earlier Await has consumed.
+func (w *Model) Await(t *testing.T, alias, call string) {
 	t.Helper()
 	for {
 		w.mu.Lock()
@@ -280,12 +278,12 @@ func (w *World) Await(t *testing.T, alias, call string) {
 				n++
 			}
 		}
-		there := n > s.awaited[call]
-		if there {
+		arrived := n > s.awaited[call]
+		if arrived {
 			s.awaited[call]++
 		}
 		w.mu.Unlock()
-		if there {
+		if arrived {
 			return
 		}
 		select {
@@ -305,8 +303,8 @@ func (s *Server) uuid() string {
 	return fmt.Sprintf("00000000-0000-0000-0000-%012d", s.Record.GetUid())
 }
 
-// set writes transaction counts as a MySQL set.
-func set(counts map[string]uint64) string {
+// formatGTIDSet formats transaction counts as a MySQL GTID set.
+func formatGTIDSet(counts map[string]uint64) string {
 	text := ""
 	for uuid, n := range counts {
 		if n > 0 {
@@ -319,12 +317,12 @@ func set(counts map[string]uint64) string {
 	return text
 }
 
-// speaks lets nothing of the agent be heard while it is mute: what answers then is not the agent.
-func (s *Server) speaks(h http.Handler) http.Handler {
+// muteHandler returns a plain HTTP error, rather than a response from the agent, while the agent is muted.
+func (s *Server) muteHandler(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		s.world.mu.Lock()
+		s.model.mu.Lock()
 		mute := s.mute
-		s.world.mu.Unlock()
+		s.model.mu.Unlock()
 		if mute {
 			http.Error(w, "the agent is gone", http.StatusServiceUnavailable)
 			return
@@ -333,17 +331,17 @@ func (s *Server) speaks(h http.Handler) http.Handler {
 	})
 }
 
-// gate lets a call fail as the test asked, and writes it down.
-func (s *Server) gate() connect.UnaryInterceptorFunc {
+// faultInterceptor records each call and injects the configured failures and hangs.
+func (s *Server) faultInterceptor() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			name := req.Spec().Procedure[len("/pelorus.tablet.v1.TabletService/"):]
-			s.world.mu.Lock()
+			s.model.mu.Lock()
 			s.calls = append(s.calls, name)
 			close(s.called)
 			s.called = make(chan struct{})
 			fail, hang := s.fail[name], s.hang[name]
-			s.world.mu.Unlock()
+			s.model.mu.Unlock()
 			if hang {
 				<-ctx.Done()
 				return nil, connect.NewError(connect.CodeCanceled, ctx.Err())
@@ -356,10 +354,10 @@ func (s *Server) gate() connect.UnaryInterceptorFunc {
 	}
 }
 
-// act runs fn under the lock if the server lives and the term is not old, then lets replication settle.
+// act runs fn under the mutex if the server is alive and the term is not stale. It then propagates replication.
 func (s *Server) act(term uint64, fn func() error) error {
-	s.world.mu.Lock()
-	defer s.world.mu.Unlock()
+	s.model.mu.Lock()
+	defer s.model.mu.Unlock()
 	if term != 0 && term < s.term {
 		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("term %d is over, %d is the newest", term, s.term))
 	}
@@ -368,7 +366,7 @@ func (s *Server) act(term uint64, fn func() error) error {
 	}
 	s.term = max(s.term, term)
 	err := fn()
-	s.world.settle()
+	s.model.settle()
 	s.changed()
 	return err
 }
@@ -378,7 +376,7 @@ func (s *Server) status() *tabletv1.FullStatus {
 		Alias: s.Record.Alias, Term: proto.Uint64(s.term), TakenAt: timestamppb.Now(), AgentVersion: proto.String(version.Version),
 		Fenced: proto.Bool(s.fenced), Server: &tabletv1.ServerStatus{Responding: proto.Bool(s.alive), Running: proto.Bool(s.alive)},
 	}
-	s.reportData(st)
+	s.reportClone(st)
 	if !s.alive {
 		return st
 	}
@@ -386,17 +384,17 @@ func (s *Server) status() *tabletv1.FullStatus {
 	if !s.readOnly {
 		st.Server.CommitBlockedFor = durationpb.New(0)
 	}
-	st.Server.Version, st.Server.Executed = proto.String("9.7.4"), proto.String(set(s.done()))
+	st.Server.Version, st.Server.Executed = proto.String("9.7.4"), proto.String(formatGTIDSet(s.committed()))
 	st.Server.StuckCommits = proto.Uint32(0)
 	st.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(s.source != "")}
-	if source := s.world.servers[s.source]; source != nil {
+	if source := s.model.servers[s.source]; source != nil {
 		if s.receiver {
 			st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 		}
 		yes := map[bool]string{true: "Yes", false: "No"}
 		st.Replication.Receiver, st.Replication.Applier = proto.String(yes[s.receiver]), proto.String("Yes")
 		st.Replication.SourceHost, st.Replication.SourcePort = source.Record.Host, source.Record.MysqlPort
-		st.Replication.Received, st.Replication.Applied = proto.String(set(s.received)), proto.String(set(s.applied))
+		st.Replication.Received, st.Replication.Applied = proto.String(formatGTIDSet(s.received)), proto.String(formatGTIDSet(s.applied))
 	}
 	s.reportSettings(st)
 	return st
@@ -404,8 +402,8 @@ func (s *Server) status() *tabletv1.FullStatus {
 
 // GetFullStatus implements the service.
 func (s *Server) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
-	s.world.mu.Lock()
-	defer s.world.mu.Unlock()
+	s.model.mu.Lock()
+	defer s.model.mu.Unlock()
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.status()}), nil
 }
 
@@ -414,9 +412,9 @@ func (s *Server) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.Wa
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		s.world.mu.Lock()
+		s.model.mu.Lock()
 		status, wake, mute := s.status(), s.wake, s.mute
-		s.world.mu.Unlock()
+		s.model.mu.Unlock()
 		if mute {
 			return connect.NewError(connect.CodeUnavailable, errors.New("the agent is gone"))
 		}
@@ -436,26 +434,26 @@ func (s *Server) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.Wa
 func (s *Server) Promote(_ context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.source, s.receiver, s.readOnly, s.fenced = "", false, false, false
-		s.settings = settings{rules: true, reign: req.Msg.GetTerm(), waits: req.Msg.GetSemiSync()}
+		s.settings = settings{isPrimary: true, primaryTerm: req.Msg.GetTerm(), semiSyncSource: req.Msg.GetSemiSync()}
 		for uuid, n := range s.received {
 			s.applied[uuid] = max(s.applied[uuid], n)
 		}
-		s.applied[s.uuid()]++ // the reign
+		s.applied[s.uuid()]++ // the term's first transaction
 		s.received[s.uuid()] = s.applied[s.uuid()]
 		return nil
 	})
 	return connect.NewResponse(&tabletv1.PromoteResponse{}), err
 }
 
-// Demote implements the service: the agent remembers the end of the reign even if its server is dead.
+// Demote implements the service. The agent records the demotion even if its server is dead.
 func (s *Server) Demote(_ context.Context, req *connect.Request[tabletv1.DemoteRequest]) (*connect.Response[tabletv1.DemoteResponse], error) {
 	resp := &tabletv1.DemoteResponse{}
-	s.world.mu.Lock()
+	s.model.mu.Lock()
 	s.demoted = max(s.demoted, req.Msg.GetTerm())
-	s.world.mu.Unlock()
+	s.model.mu.Unlock()
 	err := s.act(req.Msg.GetTerm(), func() error {
-		s.readOnly, s.fenced, s.rules = true, true, false
-		resp.Position, resp.IdleSessions = proto.String(set(s.applied)), &topov1.IdleSessions{Ids: s.IdleSessions}
+		s.readOnly, s.fenced, s.isPrimary = true, true, false
+		resp.Position, resp.IdleSessions = proto.String(formatGTIDSet(s.applied)), &topov1.IdleSessions{Ids: s.IdleSessions}
 		return nil
 	})
 	return connect.NewResponse(resp), err
@@ -463,10 +461,10 @@ func (s *Server) Demote(_ context.Context, req *connect.Request[tabletv1.DemoteR
 
 // UndoDemote implements the service.
 func (s *Server) UndoDemote(_ context.Context, req *connect.Request[tabletv1.UndoDemoteRequest]) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
-	s.world.mu.Lock()
+	s.model.mu.Lock()
 	s.demoted = 0
-	s.world.mu.Unlock()
-	err := s.act(req.Msg.GetTerm(), func() error { s.readOnly, s.fenced, s.rules = false, false, true; return nil })
+	s.model.mu.Unlock()
+	err := s.act(req.Msg.GetTerm(), func() error { s.readOnly, s.fenced, s.isPrimary = false, false, true; return nil })
 	return connect.NewResponse(&tabletv1.UndoDemoteResponse{}), err
 }
 
@@ -474,7 +472,7 @@ func (s *Server) UndoDemote(_ context.Context, req *connect.Request[tabletv1.Und
 func (s *Server) SetSource(_ context.Context, req *connect.Request[tabletv1.SetSourceRequest]) (*connect.Response[tabletv1.SetSourceResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.source, s.receiver, s.readOnly = req.Msg.GetSourceAlias(), true, true
-		s.rules, s.waits, s.acks = false, false, req.Msg.GetAcks()
+		s.isPrimary, s.semiSyncSource, s.semiSyncReplica = false, false, req.Msg.GetAcks()
 		return nil
 	})
 	return connect.NewResponse(&tabletv1.SetSourceResponse{}), err
@@ -485,8 +483,8 @@ func (s *Server) StopReceiver(_ context.Context, req *connect.Request[tabletv1.S
 	resp := &tabletv1.StopReceiverResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.receiver = false
-		resp.Received, resp.Applied = proto.String(set(s.received)), proto.String(set(s.applied))
-		resp.ConfirmedFor = durationpb.New(s.bound)
+		resp.Received, resp.Applied = proto.String(formatGTIDSet(s.received)), proto.String(formatGTIDSet(s.applied))
+		resp.ConfirmedFor = durationpb.New(s.grantLeft)
 		return nil
 	})
 	return connect.NewResponse(resp), err
@@ -498,14 +496,14 @@ func (s *Server) StartReceiver(_ context.Context, req *connect.Request[tabletv1.
 	return connect.NewResponse(&tabletv1.StartReceiverResponse{}), err
 }
 
-// WaitPosition implements the service. The model applies at once what it ever will.
+// WaitPosition implements the service. It never waits, because simulated replication is instantaneous.
 func (s *Server) WaitPosition(_ context.Context, req *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	resp := &tabletv1.WaitPositionResponse{}
 	err := s.act(0, func() error {
-		if s.forgets {
+		if s.losesRelayLog {
 			s.received = maps.Clone(s.applied)
 		}
-		have, err := parseCounts(set(s.applied))
+		have, err := parseCounts(formatGTIDSet(s.applied))
 		if err != nil {
 			return err
 		}
@@ -517,13 +515,13 @@ func (s *Server) WaitPosition(_ context.Context, req *connect.Request[tabletv1.W
 		for uuid, n := range want {
 			reached = reached && have[uuid] >= n
 		}
-		resp.Reached, resp.Position = &reached, proto.String(set(s.applied))
+		resp.Reached, resp.Position = &reached, proto.String(formatGTIDSet(s.applied))
 		return nil
 	})
 	return connect.NewResponse(resp), err
 }
 
-// ExecuteSql implements the service: it writes the statement down, or fails on the one that was named.
+// ExecuteSql implements the service. It records the statement, or fails if BreakSQL named it.
 func (s *Server) ExecuteSql(_ context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	err := s.act(0, func() error {
 		if s.broken != "" && s.broken == req.Msg.GetSql() {
@@ -537,21 +535,21 @@ func (s *Server) ExecuteSql(_ context.Context, req *connect.Request[tabletv1.Exe
 
 // StartServer implements the service.
 func (s *Server) StartServer(context.Context, *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error) {
-	s.world.mu.Lock()
-	defer s.world.mu.Unlock()
+	s.model.mu.Lock()
+	defer s.model.mu.Unlock()
 	s.alive = true
 	return connect.NewResponse(&tabletv1.StartServerResponse{}), nil
 }
 
 // StopServer implements the service.
 func (s *Server) StopServer(context.Context, *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error) {
-	s.world.mu.Lock()
-	defer s.world.mu.Unlock()
+	s.model.mu.Lock()
+	defer s.model.mu.Unlock()
 	s.alive = false
 	return connect.NewResponse(&tabletv1.StopServerResponse{}), nil
 }
 
-// parseCounts reads what set writes, in any order and with single numbers, as positions come back in canonical form.
+// parseCounts is the inverse of formatGTIDSet. It also accepts the canonical form, which may be reordered and may have single numbers.
 func parseCounts(text string) (map[string]uint64, error) {
 	counts := make(map[string]uint64)
 	if text == "" {

@@ -11,90 +11,92 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// settings are what a server's agent believes, and how the server is set, beside its place in replication.
+// settings holds the agent's state and the server settings other than the replication source.
 type settings struct {
-	// rules says that the agent takes its server for the primary; reign is the last reign that the server began or follows.
-	rules bool
-	reign uint64
-	// waits and acks are the two sides of semi-sync: commits here wait, and this server acknowledges those of others.
-	waits, acks bool
-	// held says that the agent keeps the receiver stopped; old that it is of a release without SetSemiSync.
-	held, old bool
-	// last is the reign of which the agent has read in the topology, heard whom the topology names by now, if that is not the same.
-	last  uint64
-	lord  string
-	heard string
+	// isPrimary is true if the agent considers its server the primary. primaryTerm is the last term that the server started or replicated.
+	isPrimary   bool
+	primaryTerm uint64
+	// semiSyncSource makes local commits wait for an ACK. semiSyncReplica makes this server send ACKs.
+	semiSyncSource, semiSyncReplica bool
+	// held is true if the agent keeps the receiver stopped. oldRelease is true if the agent lacks SetSemiSync.
+	held, oldRelease bool
+	// storedTerm and storedPrimary are what the agent once read from the topology. recordPrimary is the primary that the shard record now names, if it differs.
+	storedTerm    uint64
+	storedPrimary string
+	recordPrimary string
 }
 
-// Learn lets the agent have heard of a term, and who reigns in it; an empty text if it has not heard that.
-func (s *Server) Learn(term uint64, primary string) { s.term, s.last, s.lord = term, term, primary }
+// StoreTerm sets the newest term that the agent has seen and that term's primary, which may be "" if unknown.
+func (s *Server) StoreTerm(term uint64, primary string) {
+	s.term, s.storedTerm, s.storedPrimary = term, term, primary
+}
 
-// Hear lets the agent read in the topology who the primary is.
-func (s *Server) Hear(primary string) { s.heard = primary }
+// SetRecordPrimary sets the primary that the agent currently reads from the shard record.
+func (s *Server) SetRecordPrimary(primary string) { s.recordPrimary = primary }
 
-// Open lets a server take writes, whoever it is.
-func (s *Server) Open() { s.readOnly = false }
+// MakeWritable makes the server writable, whatever its role.
+func (s *Server) MakeWritable() { s.readOnly = false }
 
-// Shut makes a server read-only behind its agent's back.
-func (s *Server) Shut() { s.readOnly = true }
+// MakeReadOnly makes the server read-only without involving its agent.
+func (s *Server) MakeReadOnly() { s.readOnly = true }
 
-// Block lets nobody else make its server read-only, as writes that do not end do; or no longer.
-func (s *Server) Block(on bool) { s.blocked = on }
+// BlockFencing sets whether remote attempts to make the server read-only fail, as they do while writes are stuck.
+func (s *Server) BlockFencing(on bool) { s.blocked = on }
 
-// Believe lets the agent take its server for the primary, or not.
-func (s *Server) Believe(primary bool) { s.rules = primary }
+// ActAsPrimary sets whether the agent considers its server the primary.
+func (s *Server) ActAsPrimary(primary bool) { s.isPrimary = primary }
 
-// Replicate sets a server's source, which may be none, and lets it receive, all behind its agent's back.
+// Replicate sets the replication source and starts the receiver without involving the agent. An empty source stops replication.
 func (s *Server) Replicate(source string) { s.source, s.receiver = source, source != "" }
 
-// Wait lets commits on a server wait for an acknowledgement, or not.
-func (s *Server) Wait(on bool) { s.waits = on }
+// RequireAcks sets whether commits on the server wait for a semi-sync ACK.
+func (s *Server) RequireAcks(on bool) { s.semiSyncSource = on }
 
-// Acknowledge lets a server acknowledge commits of its source, or not.
-func (s *Server) Acknowledge(on bool) { s.acks = on }
+// SendAcks sets whether the server sends semi-sync ACKs to its source.
+func (s *Server) SendAcks(on bool) { s.semiSyncReplica = on }
 
-// Hold says that the agent keeps the receiver stopped.
-func (s *Server) Hold() { s.receiver, s.held = false, true }
+// HoldReceiver makes the agent keep the receiver stopped.
+func (s *Server) HoldReceiver() { s.receiver, s.held = false, true }
 
-// Age makes the agent one of a release that cannot set semi-sync by itself.
-func (s *Server) Age() { s.old = true }
+// DowngradeAgent simulates an agent release without SetSemiSync.
+func (s *Server) DowngradeAgent() { s.oldRelease = true }
 
-// Settings describes a server's settings for a comparison.
-func (w *World) Settings(alias string) string {
+// Settings formats a server's settings for comparison.
+func (w *Model) Settings(alias string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.servers[alias]
-	return fmt.Sprintf("read-only %v source %q receiver %v rules %v waits %v acks %v", s.readOnly, s.source, s.receiver, s.rules, s.waits, s.acks)
+	return fmt.Sprintf("read-only %v source %q receiver %v primary %v waits %v acks %v", s.readOnly, s.source, s.receiver, s.isPrimary, s.semiSyncSource, s.semiSyncReplica)
 }
 
-// reportSettings adds to the status of a server that lives.
+// reportSettings adds the settings to the status of a live server.
 func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 	own := topov1.TabletType_TABLET_TYPE_REPLICA
-	if s.rules {
+	if s.isPrimary {
 		own = topov1.TabletType_TABLET_TYPE_PRIMARY
 	}
-	st.OwnType, st.ReignTerm = &own, proto.Uint64(s.reign)
-	if s.last == s.term && s.lord != "" {
-		st.TermPrimary = proto.String(s.lord)
+	st.OwnType, st.ReignTerm = &own, proto.Uint64(s.primaryTerm)
+	if s.storedTerm == s.term && s.storedPrimary != "" {
+		st.TermPrimary = proto.String(s.storedPrimary)
 	}
-	if s.heard != "" {
-		st.PrimaryAlias = proto.String(s.heard)
+	if s.recordPrimary != "" {
+		st.PrimaryAlias = proto.String(s.recordPrimary)
 	}
-	if s.old {
+	if s.oldRelease {
 		st.AgentVersion = proto.String("0.1.0")
 	}
 	r := st.Replication
 	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.Held = proto.Uint32(0), proto.String(""), proto.Uint32(0), proto.Bool(s.held)
-	source := s.world.servers[s.source]
+	source := s.model.servers[s.source]
 	var clients uint32
-	for _, other := range s.world.servers {
-		if other.source == s.Record.GetAlias() && other.alive && other.receiver && other.acks {
+	for _, other := range s.model.servers {
+		if other.source == s.Record.GetAlias() && other.alive && other.receiver && other.semiSyncReplica {
 			clients++
 		}
 	}
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.waits), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1 << 62),
-		Clients: &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.acks), ReplicaActive: proto.Bool(s.acks && s.receiver && source != nil && source.waits),
+		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1 << 62),
+		Clients: &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && source != nil && source.semiSyncSource),
 	}
 }
 
@@ -102,15 +104,15 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 func (s *Server) SetSemiSync(_ context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
 	resp := &tabletv1.SetSemiSyncResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
-		if s.old {
+		if s.oldRelease {
 			return connect.NewError(connect.CodeUnimplemented, fmt.Errorf("this release has no SetSemiSync"))
 		}
 		before := s.settings
 		if req.Msg.Source != nil {
-			s.waits = req.Msg.GetSource()
+			s.semiSyncSource = req.Msg.GetSource()
 		}
 		if req.Msg.Replica != nil {
-			s.acks = req.Msg.GetReplica()
+			s.semiSyncReplica = req.Msg.GetReplica()
 		}
 		resp.Changed = proto.Bool(s.settings != before)
 		return nil
@@ -118,11 +120,11 @@ func (s *Server) SetSemiSync(_ context.Context, req *connect.Request[tabletv1.Se
 	return connect.NewResponse(resp), err
 }
 
-// FenceServer implements the service: it closes the server of another tablet, whatever that one's agent does.
+// FenceServer implements the service. It fences another tablet's server regardless of that tablet's agent.
 func (s *Server) FenceServer(_ context.Context, req *connect.Request[tabletv1.FenceServerRequest]) (*connect.Response[tabletv1.FenceServerResponse], error) {
 	resp := new(tabletv1.FenceServerResponse)
 	err := s.act(req.Msg.GetTerm(), func() error {
-		other := s.world.servers[req.Msg.GetAlias()]
+		other := s.model.servers[req.Msg.GetAlias()]
 		if other == nil || !other.alive {
 			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("no server listens there"))
 		}

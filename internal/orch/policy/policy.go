@@ -1,8 +1,6 @@
-// Package policy changes the record of what people have decided about the orchestrator: in which mode it is, when it leaves what alone, and
-// which failures somebody has looked at.
+// Package policy manages the records that determine whether a recovery may start. The policy record holds operator settings: modes, maintenance windows and recovery acknowledgements. A History, built from the workflow journal, holds the running and finished recoveries of each shard.
 //
-// It is pure: it changes the record that it is given and keeps no clock. It does not know which keyspaces there are, and what follows
-// from a decision is ruled by package recovery.
+// The package is pure: callers supply the records and the time. It does not check that keyspaces exist. Package recovery applies the policy to findings.
 package policy
 
 import (
@@ -21,13 +19,13 @@ import (
 )
 
 const (
-	// MaxWindow is how long a maintenance may last at most: one that was forgotten must not leave a shard without repair for ever.
+	// MaxWindow is the maximum length of a maintenance window, so that a forgotten one cannot disable repairs forever.
 	MaxWindow = 30 * 24 * time.Hour
-	// clearedFor is how long a clearance is kept: the journal forgets the failures themselves after as long.
-	clearedFor = 30 * 24 * time.Hour
-	// MaxSkew is how far apart the clocks of nodes may be: a window is forgotten only when it is over by all of them.
+	// acknowledgementTTL is how long a recovery acknowledgement is kept. It matches the journal's retention of the failures themselves.
+	acknowledgementTTL = 30 * 24 * time.Hour
+	// MaxSkew is the tolerated clock skew between nodes. A window is pruned only after it has ended on every node's clock.
 	MaxSkew = 15 * time.Minute
-	// maxName and maxReason bound texts, in bytes: a thousand windows of them are far under what a record may take.
+	// Text limits in bytes. A thousand windows at these limits are well below the maximum record size.
 	maxName, maxReason = 64, 256
 )
 
@@ -35,12 +33,12 @@ func invalid(format string, args ...any) error {
 	return errcode.New(errcode.PolicyInvalid, fmt.Sprintf(format, args...))
 }
 
-// CheckScope says whether a scope can name something, and returns it with its empty names left out.
+// CheckScope validates a scope and returns a copy in which empty names are unset.
 func CheckScope(s *orchv1.Scope) (*orchv1.Scope, error) {
 	out := new(orchv1.Scope)
 	if s.GetKeyspace() == "" {
 		if s.GetShard() != "" {
-			return nil, invalid("shard %s of no keyspace", s.GetShard())
+			return nil, invalid("shard %s requires a keyspace", s.GetShard())
 		}
 		return out, nil
 	}
@@ -57,16 +55,16 @@ func CheckScope(s *orchv1.Scope) (*orchv1.Scope, error) {
 	return out, nil
 }
 
-func equal(a, b *orchv1.Scope) bool {
+func sameScope(a, b *orchv1.Scope) bool {
 	return a.GetKeyspace() == b.GetKeyspace() && a.GetShard() == b.GetShard()
 }
 
-// SetMode says whether findings are acted upon in a scope from CheckScope; a nil observe leaves that to the wider scopes.
+// SetMode sets observe or act mode for a scope returned by CheckScope. If observe is nil, the scope inherits the mode of the enclosing scope.
 func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, now time.Time) error {
-	if err := checkName("who wants it", by); err != nil {
+	if err := checkName("operator", by); err != nil {
 		return err
 	}
-	p.Modes = slices.DeleteFunc(p.Modes, func(m *orchv1.Mode) bool { return equal(m.GetScope(), scope) })
+	p.Modes = slices.DeleteFunc(p.Modes, func(m *orchv1.Mode) bool { return sameScope(m.GetScope(), scope) })
 	if observe != nil {
 		p.Modes = append(p.Modes, &orchv1.Mode{Scope: scope, Observe: observe, By: &by, At: timestamppb.New(now)})
 	}
@@ -77,24 +75,24 @@ func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, no
 	return nil
 }
 
-// windowID is short enough to be typed.
+// windowID matches window IDs, which are short enough to type.
 var windowID = regexp.MustCompile(`^[a-z0-9]{1,16}$`)
 
-// Open adds a window that begins now. Its id must not be in use; its scope is from CheckScope.
-func Open(p *orchv1.Policy, w *orchv1.Window, now time.Time) error {
+// OpenWindow adds a maintenance window that starts now. Its ID must be unused, and its scope must come from CheckScope.
+func OpenWindow(p *orchv1.Policy, w *orchv1.Window, now time.Time) error {
 	if err := checkName("owner", w.GetOwner()); err != nil {
 		return err
 	}
 	until := w.GetUntil().AsTime()
 	switch {
 	case !windowID.MatchString(w.GetId()) || slices.ContainsFunc(p.Windows, func(o *orchv1.Window) bool { return o.GetId() == w.GetId() }):
-		return invalid("window %q: the id is in use or none", w.GetId())
+		return invalid("window ID %q is already in use or invalid", w.GetId())
 	case strings.TrimSpace(w.GetReason()) == "" || len(w.GetReason()) > maxReason || !utf8.ValidString(w.GetReason()):
-		return invalid("a maintenance needs a reason of up to %d bytes, for whoever wonders", maxReason)
+		return invalid("a maintenance window needs a reason of up to %d bytes", maxReason)
 	case w.GetUntil() == nil || !until.After(now):
-		return invalid("a maintenance needs an end that is still to come")
+		return invalid("a maintenance window needs an end time in the future")
 	case until.Sub(now) > MaxWindow:
-		return invalid("a maintenance of %s; it lasts %s at most, and may be started again", until.Sub(now).Round(time.Hour), MaxWindow)
+		return invalid("a maintenance window of %s exceeds the limit of %s; start another one when it ends", until.Sub(now).Round(time.Hour), MaxWindow)
 	}
 	Prune(p, now.Add(-MaxSkew))
 	w.From = timestamppb.New(now)
@@ -102,8 +100,8 @@ func Open(p *orchv1.Policy, w *orchv1.Window, now time.Time) error {
 	return nil
 }
 
-// Close removes a window before its time and returns it.
-func Close(p *orchv1.Policy, id string, now time.Time) (*orchv1.Window, error) {
+// CloseWindow ends a maintenance window early and returns it.
+func CloseWindow(p *orchv1.Policy, id string, now time.Time) (*orchv1.Window, error) {
 	Prune(p, now.Add(-MaxSkew))
 	i := slices.IndexFunc(p.Windows, func(w *orchv1.Window) bool { return w.GetId() == id })
 	if i < 0 {
@@ -114,10 +112,9 @@ func Close(p *orchv1.Policy, id string, now time.Time) (*orchv1.Window, error) {
 	return w, nil
 }
 
-// Clear notes that a person has looked at the recoveries of a shard that have failed: at the one whose record was written at a revision,
-// and all before.
-func Clear(p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time) (*orchv1.Clearance, error) {
-	if err := checkName("who allows it", by); err != nil {
+// Acknowledge records that an operator has reviewed a shard's failed recoveries up to and including the given journal revision.
+func Acknowledge(p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time) (*orchv1.Clearance, error) {
+	if err := checkName("operator", by); err != nil {
 		return nil, err
 	}
 	p.Clearances = slices.DeleteFunc(p.Clearances, func(c *orchv1.Clearance) bool { return c.GetKeyspace() == keyspace && c.GetShard() == shard })
@@ -127,9 +124,8 @@ func Clear(p *orchv1.Policy, keyspace, shard, by string, revision int64, now tim
 	return c, nil
 }
 
-// Cleared says whether a failure of a shard has been looked at since. Its record was written at a revision; when it ended by the clock of
-// who wrote it counts only beside a clearance that an older release has written.
-func Cleared(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
+// Acknowledged reports whether the failure recorded at the given revision has been acknowledged. The end time, on the writer's clock, is used only for acknowledgements from an older release, which have no revision.
+func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
 	return slices.ContainsFunc(p.GetClearances(), func(c *orchv1.Clearance) bool {
 		if c.GetKeyspace() != keyspace || c.GetShard() != shard {
 			return false
@@ -141,15 +137,15 @@ func Cleared(p *orchv1.Policy, keyspace, shard string, revision int64, ended tim
 	})
 }
 
-// Prune forgets what no longer means anything: windows that are over, and clearances of failures that are forgotten themselves.
+// Prune removes expired windows and acknowledgements.
 func Prune(p *orchv1.Policy, now time.Time) {
 	p.Windows = slices.DeleteFunc(p.Windows, func(w *orchv1.Window) bool { return !w.GetUntil().AsTime().After(now) })
-	p.Clearances = slices.DeleteFunc(p.Clearances, func(c *orchv1.Clearance) bool { return now.Sub(c.GetAt().AsTime()) > clearedFor })
+	p.Clearances = slices.DeleteFunc(p.Clearances, func(c *orchv1.Clearance) bool { return now.Sub(c.GetAt().AsTime()) > acknowledgementTTL })
 }
 
 func checkName(what, name string) error {
 	if strings.TrimSpace(name) == "" || len(name) > maxName || !utf8.ValidString(name) {
-		return invalid("%s: a name of 1 to %d bytes is needed, got %q", what, maxName, name[:min(len(name), maxName)])
+		return invalid("%s: the name must have 1 to %d bytes, got %q", what, maxName, name[:min(len(name), maxName)])
 	}
 	return nil
 }

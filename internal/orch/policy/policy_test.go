@@ -42,7 +42,7 @@ func TestCheckScope(t *testing.T) {
 	}
 }
 
-// TestModes sets modes one after the other and looks at what is left.
+// TestModes sets a sequence of modes and checks the record after each one.
 func TestModes(t *testing.T) {
 	p := new(orchv1.Policy)
 	set := func(s *orchv1.Scope, observe *bool, by string) error {
@@ -82,12 +82,12 @@ func TestModes(t *testing.T) {
 		}
 	}
 	if err := set(nil, yes, " "); err == nil {
-		t.Error("nobody set a mode")
+		t.Error("want an error for a blank operator name")
 	}
 }
 
-func window(id string, lasts time.Duration) *orchv1.Window {
-	return &orchv1.Window{Id: &id, Owner: proto.String("ann"), Reason: proto.String("new disks"), Until: timestamppb.New(now.Add(lasts))}
+func window(id string, length time.Duration) *orchv1.Window {
+	return &orchv1.Window{Id: &id, Owner: proto.String("ann"), Reason: proto.String("new disks"), Until: timestamppb.New(now.Add(length))}
 }
 
 func TestWindows(t *testing.T) {
@@ -101,20 +101,20 @@ func TestWindows(t *testing.T) {
 		w    *orchv1.Window
 		want string // in the error; empty if it is accepted
 	}{
-		{"one as it should be", window("m2", time.Hour), ""},
+		{"valid", window("m2", time.Hour), ""},
 		{"the longest", window("m2", policy.MaxWindow), ""},
-		{"too long", window("m2", policy.MaxWindow+time.Hour), "720h0m0s at most"},
-		{"over", window("m2", -time.Second), "still to come"},
-		{"without an end", with(func(w *orchv1.Window) { w.Until = nil }), "still to come"},
+		{"too long", window("m2", policy.MaxWindow+time.Hour), "limit of 720h0m0s"},
+		{"already ended", window("m2", -time.Second), "in the future"},
+		{"without an end", with(func(w *orchv1.Window) { w.Until = nil }), "in the future"},
 		{"without a reason", with(func(w *orchv1.Window) { w.Reason = proto.String("  ") }), "needs a reason"},
-		{"a long story", with(func(w *orchv1.Window) { w.Reason = proto.String(strings.Repeat("x", 257)) }), "up to 256 bytes"},
-		{"nobody's", with(func(w *orchv1.Window) { w.Owner = nil }), "owner"},
+		{"reason too long", with(func(w *orchv1.Window) { w.Reason = proto.String(strings.Repeat("x", 257)) }), "up to 256 bytes"},
+		{"without an owner", with(func(w *orchv1.Window) { w.Owner = nil }), "owner"},
 		{"an id in use", window("m1", time.Hour), "in use"},
-		{"an id that cannot be typed", window("a b", time.Hour), "in use or none"},
+		{"invalid id", window("a b", time.Hour), "in use or invalid"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := &orchv1.Policy{Windows: []*orchv1.Window{window("m1", time.Minute), window("m0", -policy.MaxSkew)}}
-			err := policy.Open(p, tt.w, now)
+			err := policy.OpenWindow(p, tt.w, now)
 			if tt.want == "" {
 				if err != nil || len(p.Windows) != 2 || !p.Windows[1].GetFrom().AsTime().Equal(now) {
 					t.Errorf("%v: %v", err, p.Windows)
@@ -136,25 +136,25 @@ func TestCloseAndPrune(t *testing.T) {
 			{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(now.Add(-29 * 24 * time.Hour))},
 		},
 	}
-	w, err := policy.Close(p, "m1", now)
-	if err != nil || w.GetId() != "m1" || len(p.Windows) != 2 || p.Windows[0].GetId() != "m2" || p.Windows[1].GetId() != "m3" { // m3 may not be over for others
+	w, err := policy.CloseWindow(p, "m1", now)
+	if err != nil || w.GetId() != "m1" || len(p.Windows) != 2 || p.Windows[0].GetId() != "m2" || p.Windows[1].GetId() != "m3" { // m3 may still be active on another node's clock
 		t.Errorf("%v: %v", err, p.Windows)
 	}
 	if len(p.Clearances) != 1 {
-		t.Errorf("clearances: %v", p.Clearances)
+		t.Errorf("acknowledgements: %v", p.Clearances)
 	}
 	for _, gone := range []string{"m0", "m1", "m9"} {
-		if _, err := policy.Close(p, gone, now); err == nil {
-			t.Errorf("window %s is over and was closed", gone)
+		if _, err := policy.CloseWindow(p, gone, now); err == nil {
+			t.Errorf("want an error when closing the missing window %s", gone)
 		} else if e, ok := errcode.Of(err); !ok || e.Code() != errcode.RecordMissing {
 			t.Errorf("%s: %v", gone, err)
 		}
 	}
 }
 
-func TestClear(t *testing.T) {
+func TestAcknowledge(t *testing.T) {
 	p := new(orchv1.Policy)
-	if _, err := policy.Clear(p, "shop", "-80", "ann", 17, now); err != nil {
+	if _, err := policy.Acknowledge(p, "shop", "-80", "ann", 17, now); err != nil {
 		t.Fatal(err)
 	}
 	older := proto.CloneOf(p)
@@ -168,24 +168,24 @@ func TestClear(t *testing.T) {
 		ended    time.Time
 		want     bool
 	}{
-		{"looked at", p, "-80", 17, now, true},
-		{"looked at, by a clock that is ahead", p, "-80", 17, now.Add(skew), true},
-		{"failed later, by a clock that is behind", p, "-80", 18, now.Add(-skew), false},
-		{"another shard's", p, "80-", 17, now.Add(-skew), false},
-		{"an older release has cleared what ended before", older, "-80", 18, now.Add(-skew), true},
-		{"and not what ended since", older, "-80", 17, now, false},
+		{"acknowledged", p, "-80", 17, now, true},
+		{"acknowledged, writer's clock is ahead", p, "-80", 17, now.Add(skew), true},
+		{"later failure, writer's clock is behind", p, "-80", 18, now.Add(-skew), false},
+		{"different shard", p, "80-", 17, now.Add(-skew), false},
+		{"older release, earlier failure", older, "-80", 18, now.Add(-skew), true},
+		{"older release, later failure", older, "-80", 17, now, false},
 	} {
-		if got := policy.Cleared(tt.policy, "shop", tt.shard, tt.revision, tt.ended); got != tt.want {
-			t.Errorf("%s: cleared is %v", tt.name, got)
+		if got := policy.Acknowledged(tt.policy, "shop", tt.shard, tt.revision, tt.ended); got != tt.want {
+			t.Errorf("%s: Acknowledged() = %v", tt.name, got)
 		}
 	}
-	if _, err := policy.Clear(p, "shop", "-80", "bob", 18, now); err != nil {
+	if _, err := policy.Acknowledge(p, "shop", "-80", "bob", 18, now); err != nil {
 		t.Fatal(err)
 	}
 	if len(p.Clearances) != 1 || p.Clearances[0].GetBy() != "bob" {
-		t.Errorf("a shard has one clearance, the newest: %v", p.Clearances)
+		t.Errorf("want only the newest acknowledgement, got %v", p.Clearances)
 	}
-	if _, err := policy.Clear(p, "shop", "-80", "", 18, now); err == nil {
-		t.Error("nobody cleared it")
+	if _, err := policy.Acknowledge(p, "shop", "-80", "", 18, now); err == nil {
+		t.Error("want an error for an empty operator name")
 	}
 }

@@ -13,13 +13,13 @@ import (
 
 const far, spare = "zone2-104", "zone1-105"
 
-// clinic is world with two more replicas, all of which can be copied; one is the patient.
-func clinic(flavor string) recovery.Shard {
+// cloneShard returns testShard with two more tablets and with cloning enabled on all. Tablet one is the recipient.
+func cloneShard(flavor string) recovery.Shard {
 	executed := map[string]map[string]string{
 		"mysql":   {old: uOld + ":1-9", one: uOld + ":1-5", two: uOld + ":1-8"},
 		"mariadb": {old: "0-101-9", one: "0-101-5", two: "0-101-8"},
 	}[flavor]
-	s := world(flavor, executed)
+	s := testShard(flavor, executed)
 	for alias, typ := range map[string]topov1.TabletType{far: topov1.TabletType_TABLET_TYPE_REPLICA, spare: topov1.TabletType_TABLET_TYPE_SPARE} {
 		t := s.Tablets[two]
 		t.Record, t.Status = proto.CloneOf(t.Record), proto.CloneOf(t.Status)
@@ -32,21 +32,21 @@ func clinic(flavor string) recovery.Shard {
 	return s
 }
 
-func TestDonor(t *testing.T) {
+func TestChooseDonor(t *testing.T) {
 	for _, tt := range []struct {
 		name, flavor string
-		asked        string
+		requested    string
 		change       func(s recovery.Shard)
 		want         string
 		code         errcode.Code
 	}{
-		{name: "a spare of the own cell", want: spare},
-		{name: "the other family", flavor: "mariadb", want: spare},
-		{name: "who was asked for", asked: far, want: far},
-		{name: "the primary, asked for", asked: old, want: old},
-		{name: "itself", asked: one, code: errcode.RefusedByState},
-		{name: "nobody", asked: "zone1-999", code: errcode.RefusedByState},
-		{name: "a replica serves, a spare does not: and is farther", change: func(s recovery.Shard) {
+		{name: "spare in the same cell", want: spare},
+		{name: "mariadb", flavor: "mariadb", want: spare},
+		{name: "requested replica", requested: far, want: far},
+		{name: "requested primary", requested: old, want: old},
+		{name: "itself", requested: one, code: errcode.RefusedByState},
+		{name: "unknown tablet", requested: "zone1-999", code: errcode.RefusedByState},
+		{name: "local replica is preferred to a remote spare", change: func(s recovery.Shard) {
 			s.Tablets[spare].Record.Cell = proto.String("zone2")
 			s.Tablets[two].Record.Cell = proto.String("zone1")
 		}, want: two},
@@ -55,24 +55,24 @@ func TestDonor(t *testing.T) {
 				s.Tablets[alias].Status.Replication.Receiver = proto.String("No")
 			}
 		}, want: old},
-		{name: "one with transactions of its own", asked: two, change: func(s recovery.Shard) {
+		{name: "errant transactions", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Server.Executed = proto.String(uOld + ":1-8," + uOne + ":1")
 		}, code: errcode.RefusedByState},
-		{name: "one that follows another", asked: two, change: func(s recovery.Shard) {
+		{name: "wrong source", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Replication.SourcePort = proto.Uint32(999)
 		}, code: errcode.RefusedByState},
-		{name: "one that is restored itself", asked: two, change: func(s recovery.Shard) {
+		{name: "donor is being restored", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Record.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
 		}, code: errcode.RefusedByState},
-		{name: "one of another series", asked: two, change: func(s recovery.Shard) {
+		{name: "different release series", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Server.Version = proto.String("8.0.40")
 		}, code: errcode.RefusedByState},
-		{name: "one of an older agent", asked: two, change: func(s recovery.Shard) {
+		{name: "older agent", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Capabilities = &tabletv1.Capabilities{Names: []string{"lease_1"}}
 		}, code: errcode.RefusedByState},
-		{name: "one that does not say what it can", asked: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Capabilities = nil }, code: errcode.EvidenceMissing},
-		{name: "one that does not say where it is", asked: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Server.Executed = nil }, code: errcode.EvidenceMissing},
-		{name: "one of whom nothing is heard", asked: two, change: func(s recovery.Shard) {
+		{name: "capabilities not reported", requested: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Capabilities = nil }, code: errcode.EvidenceMissing},
+		{name: "position not reported", requested: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Server.Executed = nil }, code: errcode.EvidenceMissing},
+		{name: "unreachable", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two] = recovery.Tablet{Record: s.Tablets[two].Record, Unreachable: "no answer"}
 		}, code: errcode.EvidenceMissing},
 	} {
@@ -80,11 +80,11 @@ func TestDonor(t *testing.T) {
 			if tt.flavor == "" {
 				tt.flavor = "mysql"
 			}
-			s := clinic(tt.flavor)
+			s := cloneShard(tt.flavor)
 			if tt.change != nil {
 				tt.change(s)
 			}
-			got, err := recovery.Donor(s, one, tt.asked)
+			got, err := recovery.ChooseDonor(s, one, tt.requested)
 			if tt.code != 0 {
 				if e, ok := errcode.Of(err); !ok || e.Code() != tt.code {
 					t.Fatalf("error %v, want code %v", err, tt.code)
@@ -96,12 +96,12 @@ func TestDonor(t *testing.T) {
 			}
 		})
 	}
-	if _, err := recovery.Donor(clinic("mysql"), old, ""); err == nil {
-		t.Error("the primary gets another's data")
+	if _, err := recovery.ChooseDonor(cloneShard("mysql"), old, ""); err == nil {
+		t.Error("want an error when the recipient is the primary")
 	}
 }
 
-func TestExpendable(t *testing.T) {
+func TestCheckDiscardData(t *testing.T) {
 	received := func(s recovery.Shard, alias, pos string) { s.Tablets[alias].Status.Replication.Received = &pos }
 	for _, tt := range []struct {
 		name, flavor string
@@ -116,8 +116,8 @@ func TestExpendable(t *testing.T) {
 			received(s, one, uOld+":1-9")
 			received(s, two, uOld+":1-9")
 		}},
-		{name: "its own transactions are nobody's business", flavor: "mysql", change: func(s recovery.Shard) { received(s, one, uOld+":1-5,"+uOne+":1-3") }},
-		{name: "nobody else acknowledges", flavor: "mysql", change: func(s recovery.Shard) {
+		{name: "errant transactions are ignored", flavor: "mysql", change: func(s recovery.Shard) { received(s, one, uOld+":1-5,"+uOne+":1-3") }},
+		{name: "no other semi-sync replica", flavor: "mysql", change: func(s recovery.Shard) {
 			received(s, one, uOld+":1-9")
 			for _, alias := range []string{two, far} {
 				s.Tablets[alias].Record.Type = topov1.TabletType_TABLET_TYPE_RDONLY.Enum()
@@ -131,16 +131,16 @@ func TestExpendable(t *testing.T) {
 		{name: "the primary is silent", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
 		}, want: errcode.EvidenceMissing},
-		{name: "it says nothing of itself", flavor: "mysql", change: func(s recovery.Shard) {
+		{name: "the recipient has no status", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[one] = recovery.Tablet{Record: s.Tablets[one].Record}
 		}, want: errcode.EvidenceMissing},
 	} {
 		t.Run(tt.flavor+" "+tt.name, func(t *testing.T) {
-			s := clinic(tt.flavor)
+			s := cloneShard(tt.flavor)
 			if tt.change != nil {
 				tt.change(s)
 			}
-			err := recovery.Expendable(s, one)
+			err := recovery.CheckDiscardData(s, one)
 			if e, ok := errcode.Of(err); (tt.want == 0) != (err == nil) || ok && e.Code() != tt.want {
 				t.Errorf("error %v, want code %v", err, tt.want)
 			}

@@ -13,82 +13,79 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// Received is what a replica said after its receiver was stopped. Texts that were not reported are nil.
-type Received struct {
+// ReportedPosition is the position that a replica reported after its receiver was stopped. Unreported fields are nil.
+type ReportedPosition struct {
 	Received *string
 	Applied  *string
-	// Owed is the position up to which a restarted replica had received, and has lost what it had not applied; nil if that is not known.
-	Owed *string
-	// Incomplete says that Received is nil because something may be lost. With MariaDB that goes without saying.
+	// Required is the position that a restarted replica had received before it lost its relay log, or nil if unknown.
+	Required *string
+	// Incomplete is true if Received is nil because transactions may have been lost. On MariaDB, a nil Received always implies this.
 	Incomplete bool
-	// Err is why the receiver could not be stopped; then nothing else is known.
+	// Err is the error from stopping the receiver. If it is set, the other fields are unknown.
 	Err string
 }
 
-// Evidence is what an emergency reparent has gathered before it decides.
+// Evidence holds the positions that an emergency reparent collects before it selects a candidate.
 type Evidence struct {
 	// Stopped has an entry for each tablet that was asked to stop its receiver.
-	Stopped map[string]Received
+	Stopped map[string]ReportedPosition
 	// Demoted is the final position of the old primary if it could be fenced; nil if it could not.
 	Demoted *string
 }
 
-// Heard says whether a replica has stopped its receiver and said so.
-func (ev Evidence) Heard(alias string) bool {
+// Responded reports whether a replica has confirmed that its receiver is stopped.
+func (ev Evidence) Responded(alias string) bool {
 	r, answered := ev.Stopped[alias]
 	return answered && r.Err == ""
 }
 
-// Emergency decides who replaces a primary that is lost. No acknowledged transaction may be lost: under semi-sync each
-// replica that acknowledges must have said what it received with its receiver stopped, unless the old primary itself said
-// where it ended. With force a missing answer is noted and the best of those known is taken.
-func Emergency(s Shard, ev Evidence, asked string, force bool) (Plan, error) {
+// PlanEmergency selects the replacement for a failed primary without losing an acknowledged transaction. Under semi-sync, every replica that sends ACKs must have stopped its receiver and reported its position, unless the old primary reported its final position. With force, missing reports become notes in the plan, and the best known candidate is selected.
+func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() == 0 || s.Record.GetPrimary() == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialise it first", s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
 	}
-	if asked != "" {
-		if err := s.checkAsked(asked); err != nil {
+	if requested != "" {
+		if err := s.checkRequested(requested); err != nil {
 			return Plan{}, err
 		}
-		if asked == s.Record.GetPrimary() {
-			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is the primary that is to be replaced", asked))
+		if requested == s.Record.GetPrimary() {
+			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("cannot promote %s: it is the primary that is being replaced", requested))
 		}
 	}
-	c := newContest(s, ev)
+	c := newSelection(s, ev)
 	c.dropErrant(force)
 	c.dropTooNew(force)
-	next, from, err := c.choose(asked, force)
+	next, from, err := c.choose(requested, force)
 	if err != nil {
 		return Plan{}, err
 	}
 	if !c.demoted.Known() && !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
-		c.notes = append(c.notes, fmt.Sprintf("%s could not be fenced and its commits need no acknowledgement: what only it has is lost", s.Record.GetPrimary()))
+		c.notes = append(c.notes, fmt.Sprintf("%s could not be fenced and does not use semi-sync, so its unreplicated transactions are lost", s.Record.GetPrimary()))
 	}
 	p := s.plan(next, c.notes)
-	p.CatchUp, p.Inherits = from, c.all[cmp.Or(from, next)]
+	p.CatchUp, p.PromotionPosition = from, c.all[cmp.Or(from, next)]
 	return p, nil
 }
 
-// contest is the comparison of those who may reign.
-type contest struct {
+// selection compares the candidates for promotion.
+type selection struct {
 	shard   Shard
 	demoted gtid.Position
-	// all holds the whole position (received and applied) of every replica that answered, promotable or not, received that of its receiver, applied
-	// that of its applier.
+	// all holds the combined (received and applied) position of every replica that responded, promotable or not. received and applied hold the two parts.
 	all, received, applied map[string]gtid.Position
-	// mute says of a replica why it may have had more: it counts as one that is silent, but it may reign.
-	mute map[string]string
-	// owed is up to where one of those had received, if that is known.
-	owed map[string]gtid.Position
-	// out says why a replica is no candidate.
-	out   map[string]string
-	notes []string
+	// incomplete holds the reason why a replica may have received more than it reports. Such a replica counts as unaccounted for, but may still be promoted.
+	incomplete map[string]string
+	// required holds the required position of each incomplete replica, if known.
+	required map[string]gtid.Position
+	// excluded holds the reason why a replica is not a candidate.
+	excluded map[string]string
+	notes    []string
 }
 
-func newContest(s Shard, ev Evidence) *contest {
-	c := &contest{
+func newSelection(s Shard, ev Evidence) *selection {
+	c := &selection{
 		shard: s, all: make(map[string]gtid.Position), received: make(map[string]gtid.Position), applied: make(map[string]gtid.Position),
-		owed: make(map[string]gtid.Position), mute: make(map[string]string), out: make(map[string]string),
+		required: make(map[string]gtid.Position), incomplete: make(map[string]string), excluded: make(map[string]string),
 	}
 	if primary, ok := s.Tablets[s.Record.GetPrimary()]; ok && ev.Demoted != nil {
 		c.demoted = primary.position(ev.Demoted)
@@ -98,26 +95,26 @@ func newContest(s Shard, ev Evidence) *contest {
 			continue
 		}
 		t, r := s.Tablets[alias], ev.Stopped[alias]
-		whole := t.Whole(r)
-		if applied := t.position(r.Applied); r.Err == "" && !whole.Known() && r.Received == nil && (r.Incomplete || applied.Family() == gtid.MariaDB) {
-			whole, c.mute[alias], c.owed[alias] = applied, "it was restarted or has a new data directory, and has lost what it had received", t.position(r.Owed)
+		combined := t.CombinedPosition(r)
+		if applied := t.position(r.Applied); r.Err == "" && !combined.Known() && r.Received == nil && (r.Incomplete || applied.Flavor() == gtid.MariaDB) {
+			combined, c.incomplete[alias], c.required[alias] = applied, "it lost received transactions through a restart or a new data directory", t.position(r.Required)
 		}
 		switch {
 		case r.Err != "":
-			c.out[alias] = r.Err
-		case !whole.Known():
-			c.out[alias] = "it did not say what it has received and applied"
+			c.excluded[alias] = r.Err
+		case !combined.Known():
+			c.excluded[alias] = "it did not report its received and applied positions"
 		default:
-			c.all[alias], c.received[alias], c.applied[alias] = whole, t.position(r.Received), t.position(r.Applied)
+			c.all[alias], c.received[alias], c.applied[alias] = combined, t.position(r.Received), t.position(r.Applied)
 			if !Promotable(t.Record) {
-				c.out[alias] = "its type is " + TypeName(t.Record.GetType()) + ", its promotion rule " + ruleName(t.Record.GetPromotion())
+				c.excluded[alias] = "its type is " + TypeName(t.Record.GetType()) + " and its promotion rule is " + ruleName(t.Record.GetPromotion())
 			}
 		}
 	}
 	return c
 }
 
-// ruleName is a promotion rule as people write it.
+// ruleName returns the user-facing name of a promotion rule.
 func ruleName(p topov1.Promotion) string {
 	if p == topov1.Promotion_PROMOTION_UNSPECIFIED {
 		p = topov1.Promotion_PROMOTION_NEUTRAL
@@ -125,9 +122,8 @@ func ruleName(p topov1.Promotion) string {
 	return strings.ToLower(strings.TrimPrefix(p.String(), "PROMOTION_"))
 }
 
-// Whole is what a replica has received and applied. MariaDB says nothing of what it has received after a restart: then it
-// has what it has applied, because it throws the rest away.
-func (t Tablet) Whole(r Received) gtid.Position {
+// CombinedPosition returns the union of a replica's received and applied positions. After a restart, MariaDB has discarded its relay log and reports an empty received position, so the result is the applied position.
+func (t Tablet) CombinedPosition(r ReportedPosition) gtid.Position {
 	applied := t.position(r.Applied)
 	if !applied.Known() {
 		return gtid.Position{}
@@ -146,55 +142,53 @@ func (t Tablet) Whole(r Received) gtid.Position {
 	return both
 }
 
-// silent lists the replicas that acknowledge and did not answer, or have lost something that best may lack, if there are enough of them for an
-// acknowledged transaction to hide there: a commit has durability.Acks acknowledgements, so it is on one of any group that leaves out fewer.
-func (c *contest) silent(best string) []string {
+// unaccountedAckers lists the semi-sync replicas that did not respond or that lost transactions which best may lack. It returns nil if there are fewer than durability.Acks of them. Every commit has that many ACKs, so one of the remaining replicas then has it.
+func (c *selection) unaccountedAckers(best string) []string {
 	s := c.shard
 	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
 		return nil
 	}
-	var silent []string
+	var unaccounted []string
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), s.Record.GetPrimary()) {
-		if _, ok := c.all[alias]; !ok || c.mute[alias] != "" && covers(c.all[best], c.owed[alias]) != fact.True {
-			silent = append(silent, alias+" ("+cmp.Or(c.mute[alias], c.out[alias])+")")
+		if _, ok := c.all[alias]; !ok || c.incomplete[alias] != "" && covers(c.all[best], c.required[alias]) != fact.True {
+			unaccounted = append(unaccounted, alias+" ("+cmp.Or(c.incomplete[alias], c.excluded[alias])+")")
 		}
 	}
-	if len(silent) < durability.Acks {
+	if len(unaccounted) < durability.Acks {
 		return nil
 	}
-	return silent
+	return unaccounted
 }
 
-// checkEvidence makes sure that no acknowledged transaction can hide on a replica that did not answer: all did, or the
-// winner has everything that the old primary had.
-func (c *contest) checkEvidence(best string, force bool) error {
-	if err := c.checkInherited(best, force); err != nil {
+// checkEvidence verifies that no acknowledged transaction can exist only on an unaccounted replica. Either all semi-sync replicas responded, or best contains the old primary's final position.
+func (c *selection) checkEvidence(best string, force bool) error {
+	if err := c.checkPromotionPosition(best, force); err != nil {
 		return err
 	}
-	// A primary that has nothing vouches for nobody who has lost something: it may have lost its data too.
-	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True && (c.mute[best] == "" || !c.demoted.Empty()) {
+	// An empty final position proves nothing about an incomplete replica, because the primary may have lost its data too.
+	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True && (c.incomplete[best] == "" || !c.demoted.Empty()) {
 		return nil
 	}
-	// Whatever the durability: not only the last commits would be lost.
-	if c.mute[best] != "" && (c.all[best].Empty() || c.emptied(best)) {
-		if err := c.missing("whether the shard's data may be given up: "+best+" has lost them, and has not fetched all again", force); err != nil {
+	// This applies under any durability policy, because more than the latest commits would be lost.
+	if c.incomplete[best] != "" && (c.all[best].Empty() || c.emptied(best)) {
+		if err := c.refuseUnlessForced("whether losing the shard's data is acceptable: "+best+" lost its data and has not fully caught up", force); err != nil {
 			return err
 		}
 	}
-	silent := c.silent(best)
-	if len(silent) == 0 {
+	unaccounted := c.unaccountedAckers(best)
+	if len(unaccounted) == 0 {
 		return nil
 	}
-	return c.missing("whether one of these alone has acknowledged transactions: "+strings.Join(silent, ", "), force)
+	return c.refuseUnlessForced("whether acknowledged transactions exist only on these replicas: "+strings.Join(unaccounted, ", "), force)
 }
 
-// emptied says that a replica is known to have lost its data directory, and not to have all again.
-func (c *contest) emptied(alias string) bool {
+// emptied reports whether a replica is known to have lost its data directory and not yet caught up.
+func (c *selection) emptied(alias string) bool {
 	return c.shard.Tablets[alias].Status.GetReplication().GetEmptied()
 }
 
-// missing refuses for want of evidence, or with force notes it.
-func (c *contest) missing(what string, force bool) error {
+// refuseUnlessForced returns an error for missing evidence. With force, it adds a note instead.
+func (c *selection) refuseUnlessForced(what string, force bool) error {
 	if !force {
 		return errcode.New(errcode.EvidenceMissing, what)
 	}
@@ -202,60 +196,56 @@ func (c *contest) missing(what string, force bool) error {
 	return nil
 }
 
-// answered are the replicas whose positions are known, in order.
-func (c *contest) answered() []string {
+// responders returns the sorted aliases of the replicas whose positions are known.
+func (c *selection) responders() []string {
 	return slices.DeleteFunc(c.shard.aliases(), func(alias string) bool { _, ok := c.all[alias]; return !ok })
 }
 
-// dropErrant removes candidates with transactions of their own making that nobody else has, or of which nobody can tell; with force the latter
-// are only noted.
-func (c *contest) dropErrant(force bool) {
-	for _, alias := range c.answered() {
-		if c.out[alias] != "" {
+// dropErrant excludes candidates that have, or may have, errant transactions. With force, uncertain cases are only noted.
+func (c *selection) dropErrant(force bool) {
+	for _, alias := range c.responders() {
+		if c.excluded[alias] != "" {
 			continue
 		}
-		extra, possible := c.own(alias)
-		extra = cmp.Or(extra, c.shard.overtaken(alias, c.answered()))
+		errant, possible := c.errantGTIDs(alias)
+		errant = cmp.Or(errant, c.shard.maskedErrant(alias, c.responders()))
 		switch {
-		case extra != "":
-			c.out[alias] = "it has transactions of its own: " + extra
+		case errant != "":
+			c.excluded[alias] = "it has errant transactions: " + errant
 		case possible != "" && !force:
-			c.out[alias] = "it is not known whether these transactions are its own: " + possible
+			c.excluded[alias] = "these transactions may be errant: " + possible
 		case possible != "":
-			c.notes = append(c.notes, "forced although it is not known whether "+alias+" has transactions of its own: "+possible)
+			c.notes = append(c.notes, "forced although it is not known whether "+alias+" has errant transactions: "+possible)
 			continue
 		default:
 			continue
 		}
-		c.notes = append(c.notes, alias+" was passed over: "+c.out[alias])
+		c.notes = append(c.notes, alias+" was excluded: "+c.excluded[alias])
 	}
 }
 
-// dropTooNew removes candidates from which another replica that answered could not replicate, or of which nobody can tell; with force the
-// latter are only noted. Whoever did not answer is not asked: one broken replica holds up nobody.
-func (c *contest) dropTooNew(force bool) {
-	others := c.answered()
+// dropTooNew excludes candidates whose version is, or may be, too new for another responding replica to replicate from. With force, uncertain cases are only noted. Replicas that did not respond are ignored, so that a broken one cannot block the failover.
+func (c *selection) dropTooNew(force bool) {
+	others := c.responders()
 	for _, alias := range others {
-		if c.out[alias] != "" {
+		if c.excluded[alias] != "" {
 			continue
 		}
-		ok, why := c.shard.follows(alias, others)
+		ok, why := c.shard.versionsCompatible(alias, others)
 		switch {
 		case ok == fact.False, ok == fact.Unknown && !force:
-			c.out[alias] = why
-			c.notes = append(c.notes, alias+" was passed over: "+why)
+			c.excluded[alias] = why
+			c.notes = append(c.notes, alias+" was excluded: "+why)
 		case ok == fact.Unknown:
 			c.notes = append(c.notes, "forced although "+why)
 		}
 	}
 }
 
-// own returns the transactions that were begun on a replica's server itself and are on no other that answered: those of which that is certain,
-// and those of which it may be so. Those of a former reign are on whoever has the first transaction of the present one: a replica that has not got as
-// far is no witness.
-func (c *contest) own(alias string) (certain, possible string) {
+// errantGTIDs returns the transactions that originated on a replica and that no other responding server has, as a certain set and a possible set. The replica may have written transactions legitimately as an earlier primary. Only servers that have the current term's first transaction are sure to have those, so no others are used for comparison.
+func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 	mine := c.all[alias]
-	known, maybe := c.witnesses(alias)
+	known, maybe := c.referencePositions(alias)
 	rest, err := without(mine, known...)
 	if err != nil {
 		return "", ""
@@ -263,29 +253,29 @@ func (c *contest) own(alias string) (certain, possible string) {
 	if len(known) > 0 {
 		least, err := without(rest, maybe...)
 		if err != nil {
-			return "", c.begun(alias, rest, true)
+			return "", c.originatedOn(alias, rest, true)
 		}
-		return c.begun(alias, least, false), c.begun(alias, rest, true)
+		return c.originatedOn(alias, least, false), c.originatedOn(alias, rest, true)
 	}
 	for _, p := range maybe {
 		if rest, err := without(mine, p); err == nil && possible == "" {
-			possible = c.begun(alias, rest, true)
+			possible = c.originatedOn(alias, rest, true)
 		}
 	}
 	return "", possible
 }
 
-// witnesses are the positions of the other servers that have the first transaction of the present reign, and of those that do not say.
-func (c *contest) witnesses(alias string) (known, maybe []gtid.Position) {
+// referencePositions returns the positions of the other servers that have the current term's first transaction (known) and of those that did not report their term (maybe).
+func (c *selection) referencePositions(alias string) (known, maybe []gtid.Position) {
 	add := func(t Tablet, p gtid.Position) {
-		switch c.shard.begun(t) {
+		switch c.shard.reachedCurrentTerm(t) {
 		case fact.True:
 			known = append(known, p)
 		case fact.Unknown:
 			maybe = append(maybe, p)
 		}
 	}
-	for _, other := range c.answered() {
+	for _, other := range c.responders() {
 		if other != alias {
 			add(c.shard.Tablets[other], c.all[other])
 		}
@@ -306,8 +296,8 @@ func without(p gtid.Position, others ...gtid.Position) (gtid.Position, error) {
 	return p, nil
 }
 
-// begun are those of some transactions that were begun on a replica's server itself. If it does not say who it is, all may be.
-func (c *contest) begun(alias string, rest gtid.Position, orMayBe bool) string {
+// originatedOn returns the transactions in rest that originated on the given replica. If the replica did not report its UUID or server ID, all of rest possibly did.
+func (c *selection) originatedOn(alias string, rest gtid.Position, includePossible bool) string {
 	server := c.shard.Tablets[alias].Status.GetServer()
 	if set, ok := rest.Set(); ok {
 		if uuid := server.GetServerUuid(); uuid != "" {
@@ -317,20 +307,20 @@ func (c *contest) begun(alias string, rest gtid.Position, orMayBe bool) string {
 	if domains, ok := rest.Domains(); ok && server.GetServerId() != 0 {
 		return ownOfDomains(domains, server.GetServerId())
 	}
-	if orMayBe {
+	if includePossible {
 		return rest.String()
 	}
 	return ""
 }
 
-// minus is p without q: of a MariaDB position the domains in which p is further.
+// minus returns p without q. For MariaDB, the result has the domains in which p is ahead.
 func minus(p, q gtid.Position) (gtid.Position, error) {
 	if ps, ok := p.Set(); ok {
 		qs, ok := q.Set()
 		if !ok {
-			return gtid.Position{}, gtid.ErrFamily
+			return gtid.Position{}, gtid.ErrFlavorMismatch
 		}
-		return gtid.OfSet(ps.Subtract(qs)), nil
+		return gtid.FromSet(ps.Subtract(qs)), nil
 	}
 	diff, err := p.Subtract(q)
 	if err != nil {
@@ -340,7 +330,7 @@ func minus(p, q gtid.Position) (gtid.Position, error) {
 	for _, run := range diff.Runs() {
 		rest = rest.Add(gtid.Triple{Domain: run.Domain, Server: run.Server, Seq: run.Last})
 	}
-	return gtid.OfDomains(rest), nil
+	return gtid.FromDomains(rest), nil
 }
 
 func ownOfSet(set gtid.Set, uuid string) string {
@@ -364,93 +354,90 @@ func ownOfDomains(domains gtid.Domains, serverID uint32) string {
 	return strings.Join(own, ",")
 }
 
-// choose takes the candidate that has everything the others have. If only one that may not reign has that, from is its alias, and
-// the candidate has to fetch the rest from there first.
-func (c *contest) choose(asked string, force bool) (next, from string, err error) {
+// choose selects the candidate that has all transactions of the others. If only a non-promotable replica has them all, from is its alias, and the candidate must first catch up from it.
+func (c *selection) choose(requested string, force bool) (next, from string, err error) {
 	best := ""
 	cell := c.shard.Tablets[c.shard.Record.GetPrimary()].Record.GetCell()
 	for _, alias := range c.shard.aliases() {
-		if c.all[alias].Known() && c.out[alias] == "" && (best == "" || c.wins(alias, best, asked, cell)) {
+		if c.all[alias].Known() && c.excluded[alias] == "" && (best == "" || c.prefer(alias, best, requested, cell)) {
 			best = alias
 		}
 	}
 	if best == "" {
 		var reasons []error
 		for _, alias := range c.shard.aliases() {
-			if why := c.out[alias]; why != "" {
+			if why := c.excluded[alias]; why != "" {
 				reasons = append(reasons, fmt.Errorf("%s: %s", alias, why))
 			}
 		}
 		return "", "", noCandidate(c.shard, reasons)
 	}
-	if asked != "" && asked != best && force && c.all[asked].Known() && c.out[asked] == "" {
-		if err := c.checkEvidence(asked, force); err != nil {
+	if requested != "" && requested != best && force && c.all[requested].Known() && c.excluded[requested] == "" {
+		if err := c.checkEvidence(requested, force); err != nil {
 			return "", "", err
 		}
-		return asked, "", c.checkComplete(asked, force)
+		return requested, "", c.checkComplete(requested, force)
 	}
-	if asked != "" && asked != best {
-		if why := c.out[asked]; why != "" {
-			return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot become primary: %s", asked, why))
+	if requested != "" && requested != best {
+		if why := c.excluded[requested]; why != "" {
+			return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot become primary: %s", requested, why))
 		}
-		return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s lacks transactions that %s has received; take %s", asked, best, best))
+		return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s lacks transactions that %s has received; promote %s instead", requested, best, best))
 	}
-	whole := best
-	if from = c.ahead(best, force); from != "" {
-		whole = from
-		c.notes = append(c.notes, fmt.Sprintf("%s lacks transactions that %s has received, and gets them from there before it reigns", best, from))
+	mostAdvanced := best
+	if from = c.catchUpSource(best, force); from != "" {
+		mostAdvanced = from
+		c.notes = append(c.notes, fmt.Sprintf("%s lacks transactions that %s has received and will fetch them before promotion", best, from))
 	}
-	if err := c.checkEvidence(whole, force); err != nil {
+	if err := c.checkEvidence(mostAdvanced, force); err != nil {
 		return "", "", err
 	}
-	if owed := c.owed[best]; c.emptied(best) && owed.Known() && covers(c.all[whole], owed) != fact.True { // its agent would not open it
-		if err := c.missing("where "+best+" can fetch the rest of what it has lost, up to "+owed.String(), force); err != nil {
+	if required := c.required[best]; c.emptied(best) && required.Known() && covers(c.all[mostAdvanced], required) != fact.True { // its agent would keep it fenced
+		if err := c.refuseUnlessForced("where "+best+" can fetch its missing transactions, up to "+required.String(), force); err != nil {
 			return "", "", err
 		}
 	}
-	return best, from, c.checkComplete(whole, force)
+	return best, from, c.checkComplete(mostAdvanced, force)
 }
 
-// ahead names a replica that has more than the best candidate, may not reign, and can be replicated from; empty if there is none.
-// Of several it is the one that has most.
-func (c *contest) ahead(best string, force bool) string {
-	most, from := c.all[best], ""
-	for _, alias := range c.answered() {
+// catchUpSource returns the most advanced non-promotable replica that is ahead of best and that best can replicate from, or "" if there is none.
+func (c *selection) catchUpSource(best string, force bool) string {
+	furthest, from := c.all[best], ""
+	for _, alias := range c.responders() {
 		p := c.all[alias]
-		certain, possible := c.own(alias)
-		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, most) != gtid.Ahead || c.shard.overtaken(alias, c.answered()) != "" {
+		certain, possible := c.errantGTIDs(alias)
+		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, furthest) != gtid.Ahead || c.shard.maskedErrant(alias, c.responders()) != "" {
 			continue
 		}
-		if can, _ := c.shard.follows(alias, []string{best}); can == fact.True {
-			most, from = p, alias
+		if can, _ := c.shard.versionsCompatible(alias, []string{best}); can == fact.True {
+			furthest, from = p, alias
 		}
 	}
 	return from
 }
 
-// errant says whether a replica has transactions of its own making that nobody else has.
-func (c *contest) errant(alias string) bool {
-	certain, _ := c.own(alias)
+// hasErrant reports whether a replica is certain to have errant transactions.
+func (c *selection) hasErrant(alias string) bool {
+	certain, _ := c.errantGTIDs(alias)
 	return certain != ""
 }
 
-// wins says whether a is the better primary than b: further, or as far and asked for, or one that has not lost its data, or that gets on with applying, or preferred by
-// its promotion rule, or in the lost primary's cell, or with less left to apply.
-func (c *contest) wins(a, b, asked, cell string) bool {
+// prefer reports whether a is a better candidate than b. The more advanced position wins. Ties go, in order, to the requested tablet, one that has not lost its data, one whose applier is not stalled, the better promotion rule, the old primary's cell, and the smaller apply backlog.
+func (c *selection) prefer(a, b, requested, cell string) bool {
 	switch gtid.Compare(c.all[a], c.all[b]) {
 	case gtid.Ahead:
 		return true
 	case gtid.Equal:
-		if asked == a || asked == b {
-			return asked == a
+		if requested == a || requested == b {
+			return requested == a
 		}
 		if x, y := c.emptied(a), c.emptied(b); x != y {
 			return y
 		}
-		if x, y := c.shard.Tablets[a].heldUp(), c.shard.Tablets[b].heldUp(); x != y {
+		if x, y := c.shard.Tablets[a].applierStalled(), c.shard.Tablets[b].applierStalled(); x != y {
 			return y
 		}
-		if x, y := c.shard.Tablets[a].reluctance(), c.shard.Tablets[b].reluctance(); x != y {
+		if x, y := c.shard.Tablets[a].promotionRank(), c.shard.Tablets[b].promotionRank(); x != y {
 			return x < y
 		}
 		if inA, inB := c.shard.Tablets[a].Record.GetCell() == cell, c.shard.Tablets[b].Record.GetCell() == cell; inA != inB {
@@ -461,52 +448,52 @@ func (c *contest) wins(a, b, asked, cell string) bool {
 	return false
 }
 
-// foreign is what a replica has from others: its own transactions need not be on whoever reigns.
-func (c *contest) foreign(alias string) gtid.Position {
-	whole := c.all[alias]
-	own, _ := c.own(alias)
+// withoutErrant returns a replica's position without its errant transactions, which the new primary does not need.
+func (c *selection) withoutErrant(alias string) gtid.Position {
+	combined := c.all[alias]
+	own, _ := c.errantGTIDs(alias)
 	if own == "" {
-		return whole
+		return combined
 	}
-	if whole.Family() == gtid.MariaDB {
-		// A position has the last transaction of a domain alone, and that is its own. What it has received is another's.
+	if combined.Flavor() == gtid.MariaDB {
+		// A MariaDB position holds only the last transaction of a domain, which here is errant. The received position contains only replicated transactions.
 		return c.received[alias]
 	}
-	extra, err := gtid.Parse(gtid.MySQL, own)
+	errant, err := gtid.Parse(gtid.MySQL, own)
 	if err != nil {
-		return whole
+		return combined
 	}
-	rest, err := minus(whole, extra)
+	rest, err := minus(combined, errant)
 	if err != nil {
-		return whole
+		return combined
 	}
 	return rest
 }
 
-// acknowledges says whether a client may have been told OK because of a replica.
-func (c *contest) acknowledges(alias string) bool {
+// acknowledges reports whether a client's commit may have succeeded because of this replica's ACK.
+func (c *selection) acknowledges(alias string) bool {
 	s, primary := c.shard, c.shard.Record.GetPrimary()
 	return durability.SemiSync(s.Keyspace, s.records(), primary) && slices.Contains(durability.Ackers(s.Keyspace, s.records(), primary), alias)
 }
 
-// checkComplete makes sure that the winner has what every other replica has received. One that has transactions of its own may have acknowledged others all the same.
-func (c *contest) checkComplete(best string, force bool) error {
+// checkComplete verifies that best has every transaction that the other replicas have received. This includes replicas with errant transactions, because they may still have acknowledged valid ones.
+func (c *selection) checkComplete(best string, force bool) error {
 	for _, alias := range c.shard.aliases() {
 		if _, ok := c.all[alias]; !ok || alias == best {
 			continue
 		}
-		p := c.foreign(alias)
-		if covers(c.all[best], p) == fact.True || c.errant(alias) && !c.acknowledges(alias) {
+		p := c.withoutErrant(alias)
+		if covers(c.all[best], p) == fact.True || c.hasErrant(alias) && !c.acknowledges(alias) {
 			continue
 		}
-		if err := c.missing(fmt.Sprintf("whether %s has all that %s has received: %s against %s", best, alias, c.all[best], p), force); err != nil {
+		if err := c.refuseUnlessForced(fmt.Sprintf("whether %s has all transactions that %s has received: %s versus %s", best, alias, c.all[best], p), force); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// covers says whether a has everything of b, by the order of positions: of MariaDB's a later one in the same domain counts.
+// covers reports whether a is equal to or ahead of b. For MariaDB, a later GTID in the same domain counts as ahead.
 func covers(a, b gtid.Position) fact.Truth {
 	switch gtid.Compare(a, b) {
 	case gtid.Equal, gtid.Ahead:

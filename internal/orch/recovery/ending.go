@@ -11,152 +11,144 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// Proof is why it is certain that a primary reigns no more.
+// Proof is the kind of evidence that the old primary can no longer accept writes.
 type Proof uint8
 
 const (
-	// Unproven: it may reign still.
+	// Unproven means that the tablet may still be primary.
 	Unproven Proof = iota
-	// Fenced: its agent has closed its server, or knows that it is down, and never opens it in this term again.
+	// Fenced means that the agent has fenced its server or knows that it is down. The agent will not make it writable again in this term.
 	Fenced
-	// Dead: nobody listens at the ports of its agent and its server, though their host answers. Who comes back has to take the
-	// lease anew before it opens.
+	// Dead means that the host refuses connections to both the agent and the server. After a restart, the agent must reacquire the lease before the server becomes writable.
 	Dead
-	// Lapsed: nobody holds the lease, and no promise of another tablet counts any more.
-	Lapsed
+	// LeaseExpired means that the lease is not held and that all lease grants from other tablets have expired.
+	LeaseExpired
 )
 
-// Ending is what is known of a reign that is to end without its primary's help.
-type Ending struct {
-	reign.Ending
-	// Fenced and Dead are the proofs of these names.
+// TermEnd holds the evidence about a primary term that must end without the primary's cooperation.
+type TermEnd struct {
+	reign.Termination
+	// Fenced and Dead are set when the proofs of the same names hold.
 	Fenced, Dead bool
-	// Leases says that its agent is known to hold a lease while it reigns, and so closes its server when it has none. One of 0.1 does not:
-	// that nobody holds the lease proves nothing of it.
-	Leases bool
-	// AgentGone says whether nobody listens at the agent's port, so that it cannot fence its server; Closed that the server was
-	// closed from outside.
-	AgentGone fact.Truth
-	Closed    bool
-	// Greets says that its server has greeted who connected, and needs nobody's acknowledgement: the silence of its agent may be the agent's
-	// alone, and the server may go on taking writes when the receivers of its replicas are stopped.
-	Greets bool
+	// UsesLeases is true if the primary's agent is known to hold a lease and to fence its server when it loses it. Agents of release 0.1 do not, so a missing lease proves nothing for them.
+	UsesLeases bool
+	// AgentGone is true if the agent's port refuses connections, so that the agent cannot fence its server. RemotelyFenced is true if another process has fenced the server over SQL.
+	AgentGone      fact.Truth
+	RemotelyFenced bool
+	// ServerAlive is true if the server sent a MySQL handshake and does not use semi-sync. Only the agent may have failed, and the server could keep accepting writes after the replicas' receivers are stopped.
+	ServerAlive bool
 }
 
-// Over says why the reign is certainly over, and from when on. If it is not, why says what is missing.
-func (e Ending) Over() (proof Proof, at time.Time, why string) {
+// Prove returns the proof that the term has ended and the time from which it holds. If there is no proof, why describes what is missing.
+func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 	switch {
 	case e.Fenced:
 		return Fenced, time.Time{}, ""
 	case e.Dead:
 		return Dead, time.Time{}, ""
-	case e.AgentGone == fact.Unknown && !e.Closed:
-		return Unproven, time.Time{}, fmt.Sprintf("nobody has tried to reach the agent of %s", e.Primary)
-	case e.AgentGone == fact.True && !e.Closed:
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is gone, and nobody has closed its server", e.Primary)
-	case e.Greets && !e.Closed:
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is silent, its server lives and needs no acknowledgements, and nobody has closed it", e.Primary)
-	case !e.Leases && !(e.Closed && e.AgentGone == fact.True):
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is not known to hold leases, and may go on without one", e.Primary)
+	case e.AgentGone == fact.Unknown && !e.RemotelyFenced:
+		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s has not been contacted yet", e.Primary)
+	case e.AgentGone == fact.True && !e.RemotelyFenced:
+		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is down and its server has not been fenced", e.Primary)
+	case e.ServerAlive && !e.RemotelyFenced:
+		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync", e.Primary)
+	case !e.UsesLeases && !(e.RemotelyFenced && e.AgentGone == fact.True):
+		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is not known to use leases and may remain primary without one", e.Primary)
 	}
-	at, missing, ok := e.Ending.Over()
+	at, missing, ok := e.Termination.FencedAt()
 	switch {
 	case ok:
-		return Lapsed, at, ""
+		return LeaseExpired, at, ""
 	case len(missing) > 0:
-		return Unproven, time.Time{}, fmt.Sprintf("nobody holds the lease of %s, and %s may confirm its reign", e.Primary, strings.Join(missing, ", "))
+		return Unproven, time.Time{}, fmt.Sprintf("the lease of %s has expired, but %s may confirm its leadership", e.Primary, strings.Join(missing, ", "))
 	}
-	return Unproven, time.Time{}, fmt.Sprintf("%s may hold its lease", e.Primary)
+	return Unproven, time.Time{}, fmt.Sprintf("%s may still hold its lease", e.Primary)
 }
 
-// Clings says that nothing is in the way but the lease: its primary's agent renews it, or it has not ended yet.
-func (e Ending) Clings() bool {
-	if !e.LeaseGone.IsZero() {
+// OnlyLeaseRemains reports whether the lease is the only obstacle to a proof. Either the primary's agent is renewing it, or it has not expired yet.
+func (e TermEnd) OnlyLeaseRemains() bool {
+	if !e.LeaseGoneAt.IsZero() {
 		return false
 	}
-	e.LeaseGone = time.Unix(0, 0)
-	proof, _, _ := e.Over()
-	return proof == Lapsed
+	e.LeaseGoneAt = time.Unix(0, 0)
+	proof, _, _ := e.Prove()
+	return proof == LeaseExpired
 }
 
-// BlockedIsClosed says whether the primary's server, when it has lost its clients and could not be made read-only from outside, is as good as
-// closed: where commits need an acknowledgement it can have none acknowledged, and MySQL lets no client in again. MariaDB does, and
-// then takes their writes.
-func (s Shard) BlockedIsClosed() bool {
+// PartialFenceIsSafe reports whether the primary counts as fenced when remote fencing disconnected its clients but could not set read_only. Under semi-sync it does, because no commit can be acknowledged. On MySQL it also does, because clients cannot reconnect. MariaDB lets them reconnect and accepts their writes.
+func (s Shard) PartialFenceIsSafe() bool {
 	primary := s.Record.GetPrimary()
-	return durability.SemiSync(s.Keyspace, s.records(), primary) || s.Tablets[primary].family() == gtid.MySQL
+	return durability.SemiSync(s.Keyspace, s.records(), primary) || s.Tablets[primary].gtidFlavor() == gtid.MySQL
 }
 
-// Grace is what replicas get that have not answered when enough is known without them.
-const Grace = 250 * time.Millisecond
+// StragglerGracePeriod is how long to wait for the remaining replicas once the evidence is sufficient without them.
+const StragglerGracePeriod = 250 * time.Millisecond
 
-// ClingTime is how long a lease is waited for that alone is in the way. One that nobody renews is gone by then, so the primary's agent lives and reaches the
-// topology, and whoever wants to reach it does not: a firewall lets nobody in, for example.
-const ClingTime = reign.Lease + 1500*time.Millisecond
+// LeaseRevokeDelay is how long to wait for the lease to expire when it is the only obstacle. An unrenewed lease expires within this time. If it is still held, the primary's agent is alive and reaches the topology but is itself unreachable, for example because a firewall blocks inbound connections.
+const LeaseRevokeDelay = reign.LeaseTTL + 1500*time.Millisecond
 
-// Known is what is known at a moment while a reign is being ended.
-type Known struct {
-	// Refused says that by the rules nobody may follow, as far as is known: see Emergency.
+// Progress is the current state of an attempt to end a primary term.
+type Progress struct {
+	// Refused is true if PlanEmergency finds no safe candidate with the current evidence.
 	Refused bool
-	// Proof and At are those of Ending.Over.
+	// Proof and At are the results of TermEnd.Prove.
 	Proof Proof
 	At    time.Time
-	// Clings is that of Ending.
-	Clings bool
-	// Heard says that every replica has answered or cannot; Tried that the old primary itself has been tried.
-	Heard, Tried bool
+	// OnlyLeaseRemains is the result of TermEnd.OnlyLeaseRemains.
+	OnlyLeaseRemains bool
+	// AllReplied is true if the call to every replica has returned or failed. FenceAttempted is true after the first attempt to fence the old primary.
+	AllReplied, FenceAttempted bool
 }
 
-// Next is what follows from it.
-type Next uint8
+// WaitAction is the next step of an emergency reparent that is collecting evidence.
+type WaitAction uint8
 
-// The values of Next.
+// WaitAction values.
 const (
-	Wait          Next = iota // for news, or for a moment
-	GoOn                      // the reign is over, and who follows is chosen
-	GiveUp                    // nobody is left who could know better
-	TakeLeaseAway             // the reign does not end by itself; then wait on
+	Wait        WaitAction = iota // wait for more evidence or until a deadline
+	Proceed                       // the term has ended and a candidate is selected
+	Abort                         // no candidate, and no more evidence can arrive
+	RevokeLease                   // revoke the lease, then keep waiting
 )
 
-// Hearing is the wait for enough to be known. The zero value is its beginning.
-type Hearing struct {
-	// since is since when enough has been known without a gap; zero while it is not.
-	since time.Time
-	// clings is since when the lease alone has been in the way.
-	clings time.Time
+// Waiter decides when an emergency reparent has waited long enough for the replicas and the old primary. The zero value is ready to use.
+type Waiter struct {
+	// readySince is the time since which the evidence has been continuously sufficient. It is zero while it is not.
+	readySince time.Time
+	// leaseOnlySince is the time since which the lease has been the only obstacle.
+	leaseOnlySince time.Time
 }
 
-// Next says what follows from what is known now. While it is Wait, until is when to ask again if no news comes; zero if only news can change
-// it.
-func (h *Hearing) Next(k Known, now time.Time) (next Next, until time.Time) {
-	if k.Refused || !k.Clings {
-		h.clings = time.Time{}
-	} else if h.clings.IsZero() {
-		h.clings = now
+// Next returns the action for the current progress. For Wait, until is when to call Next again if no evidence arrives, or zero if only new evidence can change the result.
+func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Time) {
+	if k.Refused || !k.OnlyLeaseRemains {
+		h.leaseOnlySince = time.Time{}
+	} else if h.leaseOnlySince.IsZero() {
+		h.leaseOnlySince = now
 	}
 	switch {
-	case k.Refused && k.Heard && k.Tried:
-		return GiveUp, time.Time{}
-	case !h.clings.IsZero():
-		h.since = time.Time{}
-		if until = h.clings.Add(ClingTime); now.Before(until) {
+	case k.Refused && k.AllReplied && k.FenceAttempted:
+		return Abort, time.Time{}
+	case !h.leaseOnlySince.IsZero():
+		h.readySince = time.Time{}
+		if until = h.leaseOnlySince.Add(LeaseRevokeDelay); now.Before(until) {
 			return Wait, until
 		}
-		h.clings = now // if that fails it is tried again
-		return TakeLeaseAway, time.Time{}
+		h.leaseOnlySince = now // retry later if the revocation fails
+		return RevokeLease, time.Time{}
 	case k.Refused || k.Proof == Unproven:
-		h.since = time.Time{}
+		h.readySince = time.Time{}
 		return Wait, time.Time{}
 	case now.Before(k.At):
-		h.since = time.Time{}
+		h.readySince = time.Time{}
 		return Wait, k.At
-	case k.Heard:
-		return GoOn, time.Time{}
-	case h.since.IsZero():
-		h.since = now
+	case k.AllReplied:
+		return Proceed, time.Time{}
+	case h.readySince.IsZero():
+		h.readySince = now
 	}
-	if until = h.since.Add(Grace); now.Before(until) {
+	if until = h.readySince.Add(StragglerGracePeriod); now.Before(until) {
 		return Wait, until
 	}
-	return GoOn, time.Time{}
+	return Proceed, time.Time{}
 }

@@ -10,102 +10,102 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// TestEndingOver: a reign is over by the word of its agent, by a certain death, or by lease and promises; never by silence alone.
-func TestEndingOver(t *testing.T) {
+// TestTermEndProof checks that a term ends only by fencing, confirmed process death, or expiry of the lease and all grants. Silence alone is never a proof.
+func TestTermEndProof(t *testing.T) {
 	gone, soon := time.Unix(100, 0), 700*time.Millisecond
 	none := time.Duration(0)
-	lapsed := func() recovery.Ending {
-		return recovery.Ending{Leases: true, AgentGone: fact.False, Ending: reign.Ending{
-			Primary: old, Tablets: []string{old, one, two}, LeaseGone: gone,
-			Revocations: map[string]reign.Revocation{one: {At: gone, BoundFor: &none}, two: {At: gone, BoundFor: &soon}},
+	expired := func() recovery.TermEnd {
+		return recovery.TermEnd{UsesLeases: true, AgentGone: fact.False, Termination: reign.Termination{
+			Primary: old, Tablets: []string{old, one, two}, LeaseGoneAt: gone,
+			Revocations: map[string]reign.Revocation{one: {At: gone, GrantRemaining: &none}, two: {At: gone, GrantRemaining: &soon}},
 		}}
 	}
-	with := func(change func(*recovery.Ending)) recovery.Ending {
-		e := lapsed()
+	with := func(change func(*recovery.TermEnd)) recovery.TermEnd {
+		e := expired()
 		change(&e)
 		return e
 	}
 	tests := []struct {
 		name  string
-		e     recovery.Ending
+		e     recovery.TermEnd
 		proof recovery.Proof
 		at    time.Time
 		why   string
 	}{
-		{"nothing is known", recovery.Ending{Ending: reign.Ending{Primary: old, Tablets: []string{old, one, two}}}, recovery.Unproven, time.Time{}, "nobody has tried"},
-		{"its agent was not tried", with(func(e *recovery.Ending) { e.AgentGone = fact.Unknown }), recovery.Unproven, time.Time{}, "nobody has tried"},
-		{"its agent fenced it", recovery.Ending{Fenced: true}, recovery.Fenced, time.Time{}, ""},
-		{"dead", recovery.Ending{Dead: true, AgentGone: fact.True}, recovery.Dead, time.Time{}, ""},
-		{"lapsed", lapsed(), recovery.Lapsed, gone.Add(soon), ""},
-		{"the lease is held", with(func(e *recovery.Ending) { e.LeaseGone = time.Time{} }), recovery.Unproven, time.Time{}, "may hold its lease"},
-		{"one may confirm", with(func(e *recovery.Ending) { delete(e.Revocations, two) }), recovery.Unproven, time.Time{}, two + " may confirm"},
-		{"one did not say", with(func(e *recovery.Ending) { e.Revocations[two] = reign.Revocation{At: gone} }), recovery.Unproven, time.Time{}, two + " may confirm"},
-		{"its agent died beside it", with(func(e *recovery.Ending) { e.AgentGone = fact.True }), recovery.Unproven, time.Time{}, "nobody has closed its server"},
-		{"and it was closed from outside", with(func(e *recovery.Ending) { e.AgentGone, e.Closed = fact.True, true }), recovery.Lapsed, gone.Add(soon), ""},
-		{"its agent is silent and its server greets", with(func(e *recovery.Ending) { e.Greets = true }), recovery.Unproven, time.Time{}, "nobody has closed it"},
-		{"until it is closed", with(func(e *recovery.Ending) { e.Greets, e.Closed = true, true }), recovery.Lapsed, gone.Add(soon), ""},
-		{"its agent may hold no leases", with(func(e *recovery.Ending) { e.Leases = false }), recovery.Unproven, time.Time{}, "may go on without one"},
-		{"and opens its server again", with(func(e *recovery.Ending) { e.Leases, e.Closed = false, true }), recovery.Unproven, time.Time{}, "may go on without one"},
-		{"unless it is gone", with(func(e *recovery.Ending) { e.Leases, e.Closed, e.AgentGone = false, true, fact.True }), recovery.Lapsed, gone.Add(soon), ""},
-		{"closed from outside, by an agent that may open it again", with(func(e *recovery.Ending) {
-			e.Closed, e.LeaseGone = true, time.Time{}
-		}), recovery.Unproven, time.Time{}, "may hold its lease"},
+		{"nothing is known", recovery.TermEnd{Termination: reign.Termination{Primary: old, Tablets: []string{old, one, two}}}, recovery.Unproven, time.Time{}, "has not been contacted"},
+		{"agent not contacted", with(func(e *recovery.TermEnd) { e.AgentGone = fact.Unknown }), recovery.Unproven, time.Time{}, "has not been contacted"},
+		{"its agent fenced it", recovery.TermEnd{Fenced: true}, recovery.Fenced, time.Time{}, ""},
+		{"dead", recovery.TermEnd{Dead: true, AgentGone: fact.True}, recovery.Dead, time.Time{}, ""},
+		{"lease expired", expired(), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"the lease is held", with(func(e *recovery.TermEnd) { e.LeaseGoneAt = time.Time{} }), recovery.Unproven, time.Time{}, "may still hold its lease"},
+		{"a voter may confirm leadership", with(func(e *recovery.TermEnd) { delete(e.Revocations, two) }), recovery.Unproven, time.Time{}, two + " may confirm"},
+		{"a voter did not report its grant", with(func(e *recovery.TermEnd) { e.Revocations[two] = reign.Revocation{At: gone} }), recovery.Unproven, time.Time{}, two + " may confirm"},
+		{"agent down", with(func(e *recovery.TermEnd) { e.AgentGone = fact.True }), recovery.Unproven, time.Time{}, "has not been fenced"},
+		{"agent down, fenced remotely", with(func(e *recovery.TermEnd) { e.AgentGone, e.RemotelyFenced = fact.True, true }), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"agent silent, server alive", with(func(e *recovery.TermEnd) { e.ServerAlive = true }), recovery.Unproven, time.Time{}, "running unfenced"},
+		{"agent silent, server fenced remotely", with(func(e *recovery.TermEnd) { e.ServerAlive, e.RemotelyFenced = true, true }), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"agent without leases", with(func(e *recovery.TermEnd) { e.UsesLeases = false }), recovery.Unproven, time.Time{}, "may remain primary without one"},
+		{"agent without leases may undo remote fencing", with(func(e *recovery.TermEnd) { e.UsesLeases, e.RemotelyFenced = false, true }), recovery.Unproven, time.Time{}, "may remain primary without one"},
+		{"agent without leases is down, fenced remotely", with(func(e *recovery.TermEnd) { e.UsesLeases, e.RemotelyFenced, e.AgentGone = false, true, fact.True }), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"fenced remotely while the lease is held", with(func(e *recovery.TermEnd) {
+			e.RemotelyFenced, e.LeaseGoneAt = true, time.Time{}
+		}), recovery.Unproven, time.Time{}, "may still hold its lease"},
 	}
-	clings := map[string]bool{"the lease is held": true, "closed from outside, by an agent that may open it again": true}
+	leaseOnly := map[string]bool{"the lease is held": true, "fenced remotely while the lease is held": true}
 	for _, tt := range tests {
-		if tt.e.Clings() != clings[tt.name] {
-			t.Errorf("%s: only the lease is in the way: %v", tt.name, tt.e.Clings())
+		if tt.e.OnlyLeaseRemains() != leaseOnly[tt.name] {
+			t.Errorf("%s: OnlyLeaseRemains() = %v", tt.name, tt.e.OnlyLeaseRemains())
 		}
-		proof, at, why := tt.e.Over()
+		proof, at, why := tt.e.Prove()
 		if proof != tt.proof || !at.Equal(tt.at) || (why == "") != (tt.why == "") || !strings.Contains(why, tt.why) {
 			t.Errorf("%s: %v at %v, %q", tt.name, proof, at, why)
 		}
 	}
 }
 
-// TestHearing takes what is known from moment to moment: enough must be known without a gap for those to be left out who are late.
-func TestHearing(t *testing.T) {
+// TestWaiter feeds the waiter a sequence of states. Late replicas are skipped only after the evidence has been sufficient for the whole grace period.
+func TestWaiter(t *testing.T) {
 	begin := time.Unix(100, 0)
 	at := func(ms int) time.Time { return begin.Add(time.Duration(ms) * time.Millisecond) }
 	type moment struct {
 		ms    int
-		known recovery.Known
-		next  recovery.Next
+		known recovery.Progress
+		next  recovery.WaitAction
 		until time.Time
 	}
-	over := recovery.Known{Proof: recovery.Lapsed, At: at(100), Tried: true}
-	all := over
-	all.Heard = true
-	clings := recovery.Known{Tried: true, Clings: true}
-	ms := int(recovery.ClingTime.Milliseconds())
+	proven := recovery.Progress{Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true}
+	all := proven
+	all.AllReplied = true
+	leaseOnly := recovery.Progress{FenceAttempted: true, OnlyLeaseRemains: true}
+	ms := int(recovery.LeaseRevokeDelay.Milliseconds())
 	for name, moments := range map[string][]moment{
-		"all are heard":                   {{0, all, recovery.Wait, at(100)}, {100, all, recovery.GoOn, time.Time{}}},
-		"one is late":                     {{200, over, recovery.Wait, at(450)}, {449, over, recovery.Wait, at(450)}, {450, over, recovery.GoOn, time.Time{}}},
-		"one is heard in the last moment": {{200, over, recovery.Wait, at(450)}, {300, all, recovery.GoOn, time.Time{}}},
+		"all replied":                         {{0, all, recovery.Wait, at(100)}, {100, all, recovery.Proceed, time.Time{}}},
+		"one is late":                         {{200, proven, recovery.Wait, at(450)}, {449, proven, recovery.Wait, at(450)}, {450, proven, recovery.Proceed, time.Time{}}},
+		"one replies within the grace period": {{200, proven, recovery.Wait, at(450)}, {300, all, recovery.Proceed, time.Time{}}},
 		"the lease is taken again while one is late": {
-			{200, over, recovery.Wait, at(450)},
-			{300, recovery.Known{Proof: recovery.Unproven, Tried: true}, recovery.Wait, time.Time{}},
-			{450, recovery.Known{Proof: recovery.Unproven, Tried: true}, recovery.Wait, time.Time{}},
-			{500, over, recovery.Wait, at(750)},
-			{750, over, recovery.GoOn, time.Time{}},
+			{200, proven, recovery.Wait, at(450)},
+			{300, recovery.Progress{Proof: recovery.Unproven, FenceAttempted: true}, recovery.Wait, time.Time{}},
+			{450, recovery.Progress{Proof: recovery.Unproven, FenceAttempted: true}, recovery.Wait, time.Time{}},
+			{500, proven, recovery.Wait, at(750)},
+			{750, proven, recovery.Proceed, time.Time{}},
 		},
-		"what one says rules out who was chosen": {
-			{200, over, recovery.Wait, at(450)},
-			{300, recovery.Known{Refused: true, Proof: recovery.Lapsed, At: at(100), Tried: true}, recovery.Wait, time.Time{}},
-			{460, recovery.Known{Refused: true, Proof: recovery.Lapsed, At: at(100), Tried: true, Heard: true}, recovery.GiveUp, time.Time{}},
+		"a late reply rules out the candidate": {
+			{200, proven, recovery.Wait, at(450)},
+			{300, recovery.Progress{Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true}, recovery.Wait, time.Time{}},
+			{460, recovery.Progress{Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true, AllReplied: true}, recovery.Abort, time.Time{}},
 		},
-		"the old primary has not been tried": {{200, recovery.Known{Refused: true, Heard: true}, recovery.Wait, time.Time{}}},
-		"it is over, and nobody may follow":  {{200, recovery.Known{Refused: true, Proof: recovery.Dead, Tried: true}, recovery.Wait, time.Time{}}},
+		"fencing not attempted yet":   {{200, recovery.Progress{Refused: true, AllReplied: true}, recovery.Wait, time.Time{}}},
+		"term ended but no candidate": {{200, recovery.Progress{Refused: true, Proof: recovery.Dead, FenceAttempted: true}, recovery.Wait, time.Time{}}},
 		"the lease is renewed": {
-			{200, clings, recovery.Wait, at(200 + ms)}, {199 + ms, clings, recovery.Wait, at(200 + ms)}, {200 + ms, clings, recovery.TakeLeaseAway, time.Time{}},
-			{300 + ms, clings, recovery.Wait, at(200 + 2*ms)}, {400 + ms, all, recovery.GoOn, time.Time{}},
+			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {199 + ms, leaseOnly, recovery.Wait, at(200 + ms)}, {200 + ms, leaseOnly, recovery.RevokeLease, time.Time{}},
+			{300 + ms, leaseOnly, recovery.Wait, at(200 + 2*ms)}, {400 + ms, all, recovery.Proceed, time.Time{}},
 		},
-		"a replica may confirm the reign for a while": {
-			{200, clings, recovery.Wait, at(200 + ms)}, {300, recovery.Known{Tried: true}, recovery.Wait, time.Time{}}, {400, clings, recovery.Wait, at(400 + ms)},
+		"a replica may temporarily confirm leadership": {
+			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {300, recovery.Progress{FenceAttempted: true}, recovery.Wait, time.Time{}}, {400, leaseOnly, recovery.Wait, at(400 + ms)},
 		},
-		"a death is certain at once": {{0, recovery.Known{Proof: recovery.Dead, Heard: true, Tried: true}, recovery.GoOn, time.Time{}}},
+		"confirmed death needs no wait": {{0, recovery.Progress{Proof: recovery.Dead, AllReplied: true, FenceAttempted: true}, recovery.Proceed, time.Time{}}},
 	} {
-		var h recovery.Hearing
+		var h recovery.Waiter
 		for _, m := range moments {
 			if next, until := h.Next(m.known, at(m.ms)); next != m.next || !until.Equal(m.until) {
 				t.Errorf("%s, after %d ms: %d until %v, want %d until %v", name, m.ms, next, until, m.next, m.until)

@@ -12,27 +12,24 @@ import (
 )
 
 const (
-	// coolEmergency is how long after an emergency reparent of a cause the same cause starts no other, unless the shard is whole again
-	// before: longer than replicas take to attach, so that one overload does not bring down one primary after the other.
-	coolEmergency = 10 * time.Second
-	// coolRepair is the same for repairs; after each failure in a row it doubles, up to coolMost.
-	coolRepair, coolMost = 30 * time.Second, time.Hour
-	// failureCounts is for how long an emergency that failed says something of the next one: longer than a shard is in the same trouble without a person. A finding
-	// may vanish and come back in the middle of it.
-	failureCounts = 24 * time.Hour
-	// mostUnheard is after how many failures in a row it is no news any more that a replica answers which did not when it counted: it may
-	// tell how it is for ever, and never stop its receiver. Four cool-downs between them outlast a restart of it: 40 s.
-	mostUnheard = 5
+	// emergencyCooldown is the minimum time between emergency reparents for the same cause, unless the shard has fully recovered in between. It is longer than replicas take to attach, so that one overload cannot bring down one primary after another.
+	emergencyCooldown = 10 * time.Second
+	// repairCooldown is the equivalent for repairs. It doubles with each consecutive failure, up to maxCooldown.
+	repairCooldown, maxCooldown = 30 * time.Second, time.Hour
+	// failureTTL is how long a failed emergency reparent blocks a retry on the same evidence. It is longer than an incident lasts without an operator's attention. The finding may clear and return during that time.
+	failureTTL = 24 * time.Hour
+	// maxUnresponsiveFailures is the number of consecutive failures after which the return of an unresponsive replica no longer counts as new evidence. A replica might always report status but never manage to stop its receiver. The four cooldowns in between (40 s) are enough for it to restart.
+	maxUnresponsiveFailures = 5
 )
 
-// Scope is what a setting of people is about. An empty Keyspace is the whole cluster, an empty Shard all shards of the keyspace.
+// Scope is the target of an operator setting. An empty Keyspace means the whole cluster, and an empty Shard means all shards of the keyspace.
 type Scope struct{ Keyspace, Shard string }
 
 func (s Scope) covers(keyspace, shard string) bool {
 	return (s.Keyspace == "" || s.Keyspace == keyspace) && (s.Shard == "" || s.Shard == shard)
 }
 
-// String is for people.
+// String formats the scope for display.
 func (s Scope) String() string {
 	switch {
 	case s.Keyspace == "":
@@ -43,31 +40,31 @@ func (s Scope) String() string {
 	return "shard " + s.Keyspace + "/" + s.Shard
 }
 
-// Mode says whether findings are acted upon where nothing narrower is set.
+// Mode enables or disables automatic recovery in a scope. A narrower scope overrides it.
 type Mode struct {
 	Scope
-	// Observe says that everything is analysed and written down, and nothing is done.
+	// Observe is true if findings are analyzed and recorded but no recovery runs.
 	Observe bool
-	// By is who set it.
+	// By is the operator who set the mode.
 	By string
 }
 
-// Window is a time in which people want to be left alone.
+// Window is a maintenance window, during which automatic repairs are suspended.
 type Window struct {
 	Scope
-	// Freeze forbids everything. Without it a lost primary is still replaced.
+	// Freeze blocks all recoveries. Without it, a failed primary is still replaced.
 	Freeze            bool
 	ID, Owner, Reason string
-	// Until is its end, by the clock of whoever asks. It has begun once it is on record: the clock of who began it may be ahead.
+	// Until is the end of the window and is compared with the local clock. A window is active as soon as it is recorded, because its creator's clock may be ahead.
 	Until time.Time
 }
 
-// says tells of the window, and how to end it.
-func (win Window) says(what string) string {
-	return fmt.Sprintf("%s is %s until %s by %s: %s (pelorus maintenance end %s ends it)", win.Scope, what, clock(win.Until), win.Owner, win.Reason, win.ID)
+// describe describes the window and how to end it.
+func (win Window) describe(what string) string {
+	return fmt.Sprintf("%s is %s until %s by %s: %s (end it with \"pelorus maintenance end %s\")", win.Scope, what, formatTime(win.Until), win.Owner, win.Reason, win.ID)
 }
 
-// Policy is what people have decided.
+// Policy holds the operator's modes and maintenance windows.
 type Policy struct {
 	Modes   []Mode
 	Windows []Window
@@ -76,133 +73,130 @@ type Policy struct {
 // Outcome is how a recovery ended.
 type Outcome uint8
 
-// The outcomes.
+// Recovery outcomes.
 const (
 	Done Outcome = iota
 	Failed
 	Cancelled
-	// Unneeded is that of an emergency which has replaced nobody, because the primary took writes again.
+	// Unneeded means that an emergency reparent stopped because the primary accepted writes again.
 	Unneeded
 )
 
-// word says what became of it.
-func (o Outcome) word() string {
+// verb returns the outcome as a verb phrase.
+func (o Outcome) verb() string {
 	switch o {
 	case Done:
-		return "was done"
+		return "succeeded"
 	case Cancelled, Unneeded:
-		return "was cancelled"
+		return "was canceled"
 	}
 	return "failed"
 }
 
-// Past is a recovery that was run, as its journal has it.
-type Past struct {
+// Attempt is a finished recovery, as recorded in the journal.
+type Attempt struct {
 	Cause  analysis.Code
-	Cure   analysis.Recovery
+	Action analysis.Recovery
 	Tablet string
-	// Term is the shard's when it began.
+	// Term is the shard's term when the recovery started.
 	Term    uint64
 	Outcome Outcome
-	// Order is greater the later it ended, in the order of the topology's writes.
+	// Order sorts recoveries by when they ended. It is the topology revision of the final record.
 	Order int64
-	// Ended is when, by the clock of who wrote it down: for people alone, because clocks of nodes differ.
+	// Ended is the end time on the writer's clock. It is for display only, because node clocks differ.
 	Ended time.Time
-	// Over is when this node takes it for ended, by its own clock: never before it had, or had begun to watch.
-	Over time.Time
-	// Evidence is what was known when it began; see Statements.
+	// ObservedEnd is the end time on this node's clock. It is never earlier than the real end.
+	ObservedEnd time.Time
+	// Evidence is the result of Statements when the recovery started.
 	Evidence []string
-	// Unheard are the replicas that did not answer it, whatever was known of them when it began.
-	Unheard []string
-	// Cleared says that a person has looked at the failure and allows another.
-	Cleared bool
+	// Unresponsive lists the replicas that did not respond during the recovery, whatever their state when it started.
+	Unresponsive []string
+	// Acknowledged is true if an operator has reviewed the failure and allowed another attempt.
+	Acknowledged bool
 }
 
-// Ledger is what is written down about a shard's recoveries. What cannot be read is unknown, and forbids everything.
-type Ledger struct {
+// History holds the policy and the recovery records of one shard. A part that cannot be read is unknown and blocks all recoveries.
+type History struct {
 	Policy fact.Fact[Policy]
-	// Running is the id of the recovery that is under way, empty if none is.
+	// Running is the ID of the running recovery, or empty if there is none.
 	Running fact.Fact[string]
-	// Copying are those that replace the data of a tablet, by its alias, which the shard's other recoveries do not wait for. It is known
-	// as Running is.
+	// Copying maps a tablet alias to the recovery that is replacing its data. These do not block the shard's other recoveries. The map is valid whenever Running is known.
 	Copying map[string]string
-	// Past are the recoveries that have ended, in any order.
-	Past fact.Fact[[]Past]
-	// Vetoed has, by finding, when it was last seen that a hook of the node that acts on the shard refuses its recovery.
+	// Past lists the finished recoveries in any order.
+	Past fact.Fact[[]Attempt]
+	// Vetoed maps a finding key to when a veto by the shard owner's hook was last seen.
 	Vetoed map[string]time.Time
-	// Skew is by how much this node's clock may be ahead of others. It is zero for the node that acts on the shard; another one takes no window
-	// for over before it certainly is.
+	// Skew is how far this node's clock may be ahead of the others. It is zero on the shard's owner. Other nodes add it so that they never treat a window as ended too early.
 	Skew time.Duration
 }
 
-// Ruling says whether a finding is acted upon now.
-type Ruling struct {
+// Decision is the policy decision on whether the recovery for a finding starts now.
+type Decision struct {
 	Run bool
-	// Why is the reason, in words for people.
-	Why string
-	// Until is when to ask again if nothing else changes; zero if only a change of the evidence or a person can change it.
+	// Reason explains the decision to the operator.
+	Reason string
+	// Until is when to decide again if nothing else changes. It is zero if only new evidence or an operator can change the decision.
 	Until time.Time
-	// By is what rules it out; None if it runs, or only has to last a little longer.
-	By Reason
+	// BlockedBy is what blocks the recovery. It is NotBlocked if the recovery runs or is only waiting out its grace period.
+	BlockedBy BlockReason
 }
 
-// Reason is a kind of thing that rules a recovery out although the evidence for it is there. It never changes its meaning.
-type Reason string
+// BlockReason classifies what blocks an otherwise justified recovery. The values are hashed into record IDs and must not change.
+type BlockReason string
 
-// The reasons.
+// Block reasons.
 const (
-	None       Reason = ""
-	ByMode     Reason = "observe mode"
-	ByWindow   Reason = "window"
-	ByFailure  Reason = "failure"
-	ByCoolDown Reason = "cool-down"
-	ByRunning  Reason = "another recovery"
-	ByRecords  Reason = "records unknown"
-	ByHook     Reason = "hook"
-	ByDoubt    Reason = "nobody can tell" // whether there is a lost primary to replace
+	NotBlocked     BlockReason = ""
+	ByMode         BlockReason = "observe mode"
+	ByWindow       BlockReason = "window"
+	ByFailure      BlockReason = "failure"
+	ByCooldown     BlockReason = "cool-down"
+	ByRunning      BlockReason = "another recovery"
+	ByRecords      BlockReason = "records unknown"
+	ByHook         BlockReason = "hook"
+	ByMissingFacts BlockReason = "nobody can tell" // unknown whether the primary has failed
 )
 
-// Decided says that what rules it out does not go away by itself within seconds, as people and failures do not.
-func (r Reason) Decided() bool {
-	return r == ByMode || r == ByWindow || r == ByFailure || r == ByCoolDown
+// Persistent reports whether the block comes from operator policy or an earlier recovery, and so does not clear within seconds.
+func (r BlockReason) Persistent() bool {
+	return r == ByMode || r == ByWindow || r == ByFailure || r == ByCooldown
 }
 
-// Rule decides about one finding of a shard that has held, with the same verdict, since a time. A finding about which nothing will be
-// done is ruled out before anything else is looked at, so that it takes no lock and waits for nobody.
-func Rule(f analysis.Finding, since time.Time, w *evidence.World, l Ledger) Ruling {
-	if f.Verdict != analysis.Repair {
-		return Ruling{Why: f.Why}
+// Decide returns the policy decision for a finding that has had its current status since the given time. A finding that needs no recovery is rejected first, so it never takes a lock or waits for another recovery.
+func Decide(f analysis.Finding, since time.Time, w *evidence.Snapshot, l History) Decision {
+	if f.Status != analysis.Repair {
+		return Decision{Reason: f.Reason}
 	}
-	for _, rule := range []func(analysis.Finding, time.Time, *evidence.World, Ledger) (Ruling, bool){byPeople, byRunning, byPast} {
-		if r, forbidden := rule(f, since, w, l); forbidden {
+	for _, check := range []func(analysis.Finding, time.Time, *evidence.Snapshot, History) (Decision, bool){checkOperatorPolicy, checkRunning, checkHistory} {
+		if r, blocked := check(f, since, w, l); blocked {
 			return r
 		}
 	}
 	if due := since.Add(f.After); w.Now.Before(due) {
-		return Ruling{Why: fmt.Sprintf("it must last for %s first", f.After), Until: due}
+		return Decision{Reason: fmt.Sprintf("the condition must persist for %s first", f.After), Until: due}
 	}
-	return Ruling{Run: true, Why: f.Why}
+	return Decision{Run: true, Reason: f.Reason}
 }
 
-// byPeople looks at modes, maintenance and freezes.
-func byPeople(f analysis.Finding, _ time.Time, w *evidence.World, l Ledger) (Ruling, bool) {
+// checkOperatorPolicy checks modes, maintenance windows and freezes.
+func checkOperatorPolicy(f analysis.Finding, _ time.Time, w *evidence.Snapshot, l History) (Decision, bool) {
 	p, known := l.Policy.Get()
 	if !known {
-		return Ruling{Why: "nobody can tell what people have forbidden: " + l.Policy.String(), By: ByRecords}, true
+		return Decision{Reason: "cannot read the recovery policy: " + l.Policy.String(), BlockedBy: ByRecords}, true
 	}
 	if m, ok := p.mode(w.Keyspace, w.Shard); ok && m.Observe {
-		return Ruling{Why: fmt.Sprintf("%s is in observe mode (set by %s): nothing is done by itself until pelorus orchestrator mode act", m.Scope, m.By), By: ByMode}, true
+		return Decision{Reason: fmt.Sprintf("%s is in observe mode (set by %s); enable automatic recovery with \"pelorus orchestrator mode act\"", m.Scope, m.By), BlockedBy: ByMode}, true
 	}
 	for _, win := range p.Windows {
 		switch {
 		case !win.covers(w.Keyspace, w.Shard) || !w.Now.Before(win.Until.Add(l.Skew)):
 		case win.Freeze:
-			return Ruling{Why: win.says("frozen"), Until: win.Until, By: ByWindow}, true
-		case f.Cure != analysis.EmergencyReparent:
-			return Ruling{Why: win.says("under maintenance"), Until: win.Until, By: ByWindow}, true
+			return Decision{Reason: win.describe("frozen"), Until: win.Until, BlockedBy: ByWindow}, true
+		case f.Action != analysis.EmergencyReparent:
+			return Decision{Reason: win.describe("under maintenance"), Until: win.Until, BlockedBy: ByWindow}, true
 		}
 	}
-	return Ruling{}, false
+	return Decision{}, false
 }
 
 // mode returns the narrowest setting that covers a shard.
@@ -226,130 +220,127 @@ func (p Policy) mode(keyspace, shard string) (Mode, bool) {
 	return best, found
 }
 
-func byRunning(f analysis.Finding, _ time.Time, _ *evidence.World, l Ledger) (Ruling, bool) {
+func checkRunning(f analysis.Finding, _ time.Time, _ *evidence.Snapshot, l History) (Decision, bool) {
 	id, known := l.Running.Get()
 	switch {
 	case !known:
-		return Ruling{Why: "nobody can tell whether a recovery of the shard is under way: " + l.Running.String(), By: ByRecords}, true
+		return Decision{Reason: "cannot determine whether a recovery is running on the shard: " + l.Running.String(), BlockedBy: ByRecords}, true
 	case id != "":
-		return Ruling{Why: "recovery " + id + " of the shard is under way", By: ByRunning}, true
-	case f.Cure.Copies() && l.Copying[f.Tablet] != "":
-		return Ruling{Why: "recovery " + l.Copying[f.Tablet] + " of the tablet is under way", By: ByRunning}, true
+		return Decision{Reason: "recovery " + id + " is running on the shard", BlockedBy: ByRunning}, true
+	case f.Action.MayClone() && l.Copying[f.Tablet] != "":
+		return Decision{Reason: "recovery " + l.Copying[f.Tablet] + " is running on the tablet", BlockedBy: ByRunning}, true
 	}
-	return Ruling{}, false
+	return Decision{}, false
 }
 
-// byPast looks at what was tried before.
-func byPast(f analysis.Finding, since time.Time, w *evidence.World, l Ledger) (Ruling, bool) {
+// checkHistory checks earlier failures and the cooldown.
+func checkHistory(f analysis.Finding, since time.Time, w *evidence.Snapshot, l History) (Decision, bool) {
 	past, known := l.Past.Get()
 	if !known {
-		return Ruling{Why: "nobody can tell what was tried before: " + l.Past.String(), By: ByRecords}, true
+		return Decision{Reason: "cannot read the recovery history: " + l.Past.String(), BlockedBy: ByRecords}, true
 	}
 	term, known := w.Term.Get()
 	if !known {
-		return Ruling{Why: "the shard's term is not known", By: ByRecords}, true
+		return Decision{Reason: "the shard's term is not known", BlockedBy: ByRecords}, true
 	}
-	if r, forbidden := byFailure(f, since, w, past, term); forbidden {
+	if r, blocked := checkFailures(f, since, w, past, term); blocked {
 		return r, true
 	}
-	return byCoolDown(f, w, past, term)
+	return checkCooldown(f, w, past, term)
 }
 
-// byFailure lets no emergency of a cause begin on what was known at an earlier one that failed. Each of them counts since one went well: two
-// control nodes that know different things would else begin in turns, and fail. What failed a day before counts no more. That a replica answers which
-// did not answer the one that failed is news, even if it had answered until a moment before.
-func byFailure(f analysis.Finding, since time.Time, w *evidence.World, past []Past, term uint64) (Ruling, bool) {
-	if f.Cure != analysis.EmergencyReparent {
-		return Ruling{}, false
+// checkFailures blocks an emergency reparent unless there is new evidence since each earlier failure for the same cause. All consecutive failures are compared, because two control nodes with different evidence would otherwise take turns retrying. Failures older than failureTTL are ignored. A response from a replica that was unresponsive during the failed attempt is new evidence, even if the replica had responded just before that attempt.
+func checkFailures(f analysis.Finding, since time.Time, w *evidence.Snapshot, past []Attempt, term uint64) (Decision, bool) {
+	if f.Action != analysis.EmergencyReparent {
+		return Decision{}, false
 	}
 	now := Statements(w)
-	failures := inARow(past, f, func(p Past) bool {
-		return p.Outcome == Failed && !p.Cleared && p.Term == term && since.Sub(p.Over) <= failureCounts
+	failures := consecutive(past, f, func(p Attempt) bool {
+		return p.Outcome == Failed && !p.Acknowledged && p.Term == term && since.Sub(p.ObservedEnd) <= failureTTL
 	})
-	// A primary that has only lost its agent takes writes, and each attempt closes it for a while.
-	patient := len(failures) < mostUnheard && f.Code != analysis.PrimaryAgentDead
+	// A primary that has lost only its agent still accepts writes, and each attempt would fence it temporarily.
+	mayRetry := len(failures) < maxUnresponsiveFailures && f.Code != analysis.PrimaryAgentDead
 	for _, p := range failures {
-		news := slices.ContainsFunc(now, func(s string) bool { return !slices.Contains(p.Evidence, s) })
-		back := slices.ContainsFunc(p.Unheard, func(alias string) bool { return slices.Contains(now, fmt.Sprintf(answers, alias)) })
-		if !news && !(back && patient) {
-			return Ruling{Why: fmt.Sprintf("an emergency reparent for the same reason failed at %s, and nothing is known that was not known then: a person has to allow another (pelorus recovery allow %s/%s)", clock(p.Ended), w.Keyspace, w.Shard), By: ByFailure}, true
+		newEvidence := slices.ContainsFunc(now, func(s string) bool { return !slices.Contains(p.Evidence, s) })
+		replicaReturned := slices.ContainsFunc(p.Unresponsive, func(alias string) bool { return slices.Contains(now, fmt.Sprintf(respondsStatement, alias)) })
+		if !newEvidence && !(replicaReturned && mayRetry) {
+			return Decision{Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new evidence; an operator must allow another attempt with \"pelorus recovery allow %s/%s\"", formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure}, true
 		}
 	}
-	return Ruling{}, false
+	return Decision{}, false
 }
 
-// byCoolDown lets some time pass between two recoveries of the same cause.
-func byCoolDown(f analysis.Finding, w *evidence.World, past []Past, term uint64) (Ruling, bool) {
-	past = slices.DeleteFunc(slices.Clone(past), func(p Past) bool { return p.Outcome == Unneeded })
+// checkCooldown enforces the cooldown between recoveries for the same cause.
+func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, term uint64) (Decision, bool) {
+	past = slices.DeleteFunc(slices.Clone(past), func(p Attempt) bool { return p.Outcome == Unneeded })
 	last, ok := latest(past, f)
-	if !ok || last.Cleared || overcome(last, f, w).IsTrue() {
-		return Ruling{}, false
+	if !ok || last.Acknowledged || independentFailure(last, f, w).IsTrue() {
+		return Decision{}, false
 	}
-	pause := coolRepair
-	if f.Cure == analysis.EmergencyReparent {
-		pause = coolEmergency
+	cooldown := repairCooldown
+	if f.Action == analysis.EmergencyReparent {
+		cooldown = emergencyCooldown
 	} else {
-		// A copy that helped is not needed again so soon, unless the shard's primary has changed since: who reigned meanwhile may have to be copied anew.
-		for range len(inARow(past, f, func(p Past) bool {
-			return p.Outcome == Failed || f.Cure.Copies() && p.Outcome == Done && p.Term == term
+		// Successful clones in this term also extend the cooldown, because a clone that helped is not needed again so soon. Clones in earlier terms do not, because a tablet that has been primary since may need a new one.
+		for range len(consecutive(past, f, func(p Attempt) bool {
+			return p.Outcome == Failed || f.Action.MayClone() && p.Outcome == Done && p.Term == term
 		})) - 1 {
-			pause = min(2*pause, coolMost)
+			cooldown = min(2*cooldown, maxCooldown)
 		}
 	}
-	if until := last.Over.Add(pause); w.Now.Before(until) {
-		return Ruling{Why: fmt.Sprintf("the same %s at %s; the next time is not before %s", last.Outcome.word(), clock(last.Ended), clock(until)), Until: until, By: ByCoolDown}, true
+	if until := last.ObservedEnd.Add(cooldown); w.Now.Before(until) {
+		return Decision{Reason: fmt.Sprintf("the same recovery %s at %s; the cooldown ends at %s", last.Outcome.verb(), formatTime(last.Ended), formatTime(until)), Until: until, BlockedBy: ByCooldown}, true
 	}
-	return Ruling{}, false
+	return Decision{}, false
 }
 
-// overcome says whether what an emergency reparent was for is over and done with, so that the same once more is another misfortune: the
-// new primary's processes are seen to be dead, which overload does not look like, and all that it left behind had joined its reign.
-func overcome(last Past, f analysis.Finding, w *evidence.World) fact.Truth {
+// independentFailure reports whether f is a new failure rather than a continuation of the last emergency. The new primary's processes must be confirmed dead, which rules out overload, and all other tablets must have joined its term.
+func independentFailure(last Attempt, f analysis.Finding, w *evidence.Snapshot) fact.Truth {
 	certain := f.Code == analysis.PrimaryServerDead || f.Code == analysis.PrimaryProcessesDead
 	joined := []fact.Truth{fact.Of(certain && last.Outcome == Done), fact.Holds(w.Listed), fact.Above(w.Term, last.Term)}
 	for _, t := range w.Tablets {
 		primary := fact.EqualTo(w.Primary, t.Alias)
-		joined = append(joined, fact.Or(primary, fact.And(fact.Holds(t.Status.Server.Responding), fact.Equal(t.Status.ReignTerm, w.Term))))
+		joined = append(joined, fact.Or(primary, fact.And(fact.Holds(t.Status.Server.Responding), fact.Equal(t.Status.PrimaryTerm, w.Term))))
 	}
 	return fact.And(joined...)
 }
 
-// same says whether a past recovery had a finding's cause. An emergency's is the shard's whoever its primary was: if the next
-// primary dies of the same, that is no new cause.
-func same(p Past, f analysis.Finding) bool {
-	return p.Cause == f.Code && (p.Tablet == f.Tablet || f.Cure == analysis.EmergencyReparent)
+// sameCause reports whether a past recovery had the same cause as f. For emergency reparents the tablet is ignored, because the next primary failing in the same way is not a new cause.
+func sameCause(p Attempt, f analysis.Finding) bool {
+	return p.Cause == f.Code && (p.Tablet == f.Tablet || f.Action == analysis.EmergencyReparent)
 }
 
-func latest(past []Past, f analysis.Finding) (Past, bool) {
-	var last Past
+func latest(past []Attempt, f analysis.Finding) (Attempt, bool) {
+	var last Attempt
 	found := false
 	for _, p := range past {
-		if same(p, f) && (!found || p.Order > last.Order) {
+		if sameCause(p, f) && (!found || p.Order > last.Order) {
 			last, found = p, true
 		}
 	}
 	return last, found
 }
 
-// inARow are the recoveries of a cause since the last that does not count, the last one first.
-func inARow(past []Past, f analysis.Finding, counts func(Past) bool) []Past {
-	mine := slices.DeleteFunc(slices.Clone(past), func(p Past) bool { return !same(p, f) })
-	slices.SortFunc(mine, func(a, b Past) int { return cmp.Compare(b.Order, a.Order) })
+// consecutive returns the most recent recoveries with f's cause, newest first, up to the first for which counts returns false.
+func consecutive(past []Attempt, f analysis.Finding, counts func(Attempt) bool) []Attempt {
+	matching := slices.DeleteFunc(slices.Clone(past), func(p Attempt) bool { return !sameCause(p, f) })
+	slices.SortFunc(matching, func(a, b Attempt) int { return cmp.Compare(b.Order, a.Order) })
 	n := 0
-	for n < len(mine) && counts(mine[n]) {
+	for n < len(matching) && counts(matching[n]) {
 		n++
 	}
-	return mine[:n]
+	return matching[:n]
 }
 
-// answers is the statement that a tablet's agent is heard and its server answers it.
-const answers = "%s answers"
+// respondsStatement states that a tablet's agent is reachable and its server responds.
+const respondsStatement = "%s answers"
 
-// Statements are what is certainly known of a shard and may make a recovery possible that failed before: who answers, who has lost
-// or sees the primary, whether the lease has ended. Fewer facts make fewer statements. They are sorted.
-func Statements(w *evidence.World) []string {
+// Statements returns the sorted list of known facts that could let a previously failed recovery succeed: which tablets respond, which are connected to the primary, and which holds the lease. Fewer facts yield fewer statements.
+//
+// Do not change the wording. Statements are stored in the journal and compared across releases.
+func Statements(w *evidence.Snapshot) []string {
 	var out []string
-	say := func(t fact.Truth, format string, args ...any) {
+	add := func(t fact.Truth, format string, args ...any) {
 		if t.IsTrue() {
 			out = append(out, fmt.Sprintf(format, args...))
 		}
@@ -358,16 +349,16 @@ func Statements(w *evidence.World) []string {
 		out = append(out, "the lease is "+l.String())
 	}
 	for _, t := range w.Tablets {
-		say(fact.Holds(t.Status.Server.Responding), answers, t.Alias)
-		say(fact.Holds(t.Status.Server.Running).Not(), "the server of %s does not run", t.Alias)
-		say(t.Lost(), "%s has lost its source", t.Alias)
-		say(t.Sees(), "%s gets something from its source", t.Alias)
-		say(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Standing == evidence.Answers }), "the agent of %s is heard", t.Alias)
-		say(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Standing == evidence.Refused }), "nobody listens at the server of %s", t.Alias)
+		add(fact.Holds(t.Status.Server.Responding), respondsStatement, t.Alias)
+		add(fact.Holds(t.Status.Server.Running).Not(), "the server of %s does not run", t.Alias)
+		add(t.LostSource(), "%s has lost its source", t.Alias)
+		add(t.Receiving(), "%s gets something from its source", t.Alias)
+		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }), "the agent of %s is heard", t.Alias)
+		add(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Reachability == evidence.Refused }), "nobody listens at the server of %s", t.Alias)
 	}
 	slices.Sort(out)
 	return out
 }
 
-// clock is a time as people read it in a reason.
-func clock(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }
+// formatTime formats a time for use in a reason.
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05Z") }

@@ -11,67 +11,62 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// The words of all replicas vouch for what was acknowledged in the present reign, not for what it began with: its primary may be the only one that
-// has acknowledged that, and the former primary need not have kept it. MariaDB cuts its last commits off when it is started as a replica after a
-// crash, and any server may come back with an empty disk.
+// The replicas' reported positions cover the transactions acknowledged in the current term, but not those that the term started with. The current primary may be the only replica that acknowledged those, and the previous primary may no longer have them. MariaDB truncates its last commits when it restarts as a replica after a crash, and any server may return with an empty disk.
 
-// checkInherited makes sure that the winner has what the primary was chosen for.
-func (c *contest) checkInherited(best string, force bool) error {
+// checkPromotionPosition verifies that best contains the position that the current primary had when it was elected.
+func (c *selection) checkPromotionPosition(best string, force bool) error {
 	old := c.shard.Record.GetPrimary()
-	had, advice := c.shard.unapplied(), "Let "+old+" apply them (pelorus status says what holds it up)"
-	if !had.Known() || covers(c.all[best], had) == fact.True {
-		had, advice = c.shard.inheritance(), "Bring "+old+" back, or a tablet that has them"
-		if !had.Known() || c.inherits(best, had) {
+	required, advice := c.shard.pendingPrimaryPosition(), "Wait for "+old+" to apply them (\"pelorus status\" shows what blocks it)"
+	if !required.Known() || covers(c.all[best], required) == fact.True {
+		required, advice = c.shard.promotionPosition(), "Bring back "+old+" or another tablet that has them"
+		if !required.Known() || c.hasPromotionPosition(best, required) {
 			return nil
 		}
-		if had.Family() == gtid.MariaDB {
-			advice += " (a former primary saves what its server cuts off after a crash: see pelorus tablet extra)"
+		if required.Flavor() == gtid.MariaDB {
+			advice += " (a former primary saves the transactions that crash recovery truncates; see \"pelorus tablet extra\")"
 		}
 	}
-	lack := fmt.Sprintf("%s lacks transactions that %s received before it was chosen, and that may have been acknowledged: %s against %s", best, old, cmp.Or(c.all[best].String(), "nothing"), had)
+	problem := fmt.Sprintf("%s lacks transactions that %s received before it was elected and that may have been acknowledged: has %s, needs %s", best, old, cmp.Or(c.all[best].String(), "nothing"), required)
 	if !force {
-		return errcode.New(errcode.RefusedByState, lack+". "+advice+", or lose them with --force")
+		return errcode.New(errcode.RefusedByState, problem+". "+advice+", or accept the data loss with --force")
 	}
-	c.notes = append(c.notes, "forced although "+lack)
+	c.notes = append(c.notes, "forced although "+problem)
 	return nil
 }
 
-// unapplied is what a primary that has not begun its reign says that it has received as a replica; unknown if it has begun, or does not say. Older agents
-// leave it out of the final position, and older control nodes out of the record.
-func (s Shard) unapplied() gtid.Position {
+// pendingPrimaryPosition returns the received position of a primary that has not yet started its term. The result is unknown if it has started or did not report one. Older agents omit these transactions from the final position, and older control nodes omit them from the shard record.
+func (s Shard) pendingPrimaryPosition() gtid.Position {
 	primary := s.Tablets[s.Record.GetPrimary()]
 	rep := primary.Status.GetReplication()
-	if rep == nil || s.begun(primary) == fact.True {
+	if rep == nil || s.reachedCurrentTerm(primary) == fact.True {
 		return gtid.Position{}
 	}
 	return primary.position(rep.Received)
 }
 
-// inheritance is what the present reign began with by the record; unknown if that does not say, or if what only the primary has may be lost since commits
-// need no acknowledgement.
-func (s Shard) inheritance() gtid.Position {
+// promotionPosition returns the current term's promotion position from the shard record. It is unknown if the record has none. It is also unknown without semi-sync, where losing transactions that only the primary has is accepted.
+func (s Shard) promotionPosition() gtid.Position {
 	in := s.Record.GetInheritance()
 	if in.GetTerm() != s.Record.GetTerm() || !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
 		return gtid.Position{}
 	}
-	for _, alias := range s.aliases() { // the primary may be registered no longer
-		if had := s.Tablets[alias].position(in.Position); had.Known() {
-			return had
+	for _, alias := range s.aliases() { // the primary may no longer be registered
+		if required := s.Tablets[alias].position(in.Position); required.Known() {
+			return required
 		}
 	}
 	return gtid.Position{}
 }
 
-// inherits says whether a replica has what the reign began with. So has one that has got as far as the reign's first transaction, whatever the record says: a person
-// may have let the primary open with less.
-func (c *contest) inherits(alias string, had gtid.Position) bool {
+// hasPromotionPosition reports whether a replica contains the promotion position. A replica that has the term's first transaction always qualifies, because an operator may have promoted the primary with less.
+func (c *selection) hasPromotionPosition(alias string, required gtid.Position) bool {
 	t, mine := c.shard.Tablets[alias], c.all[alias]
-	witnesses, _ := c.witnesses(alias)
-	if c.shard.begun(t) == fact.True || slices.ContainsFunc(witnesses, func(p gtid.Position) bool { return mine.Contains(p).IsTrue() }) {
+	references, _ := c.referencePositions(alias)
+	if c.shard.reachedCurrentTerm(t) == fact.True || slices.ContainsFunc(references, func(p gtid.Position) bool { return mine.Contains(p).IsTrue() }) {
 		return true
 	}
-	// A server of MariaDB may have got beyond it by other transactions, such as the last ones of a reign of its own.
-	lasts, _ := had.Domains()
-	astray := covers(t.Executed(), had) == fact.True && slices.ContainsFunc(lasts, t.misses)
-	return covers(mine, had) == fact.True && !astray
+	// A MariaDB server may have passed the sequence number with different transactions, such as the last ones of its own term as primary.
+	lasts, _ := required.Domains()
+	diverged := covers(t.Executed(), required) == fact.True && slices.ContainsFunc(lasts, t.lacksGTID)
+	return covers(mine, required) == fact.True && !diverged
 }

@@ -8,28 +8,27 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// nearLag is a lag at which a replica takes too long to get to where another source is. Heartbeats come every second.
-const nearLag = 3 * time.Second
+// maxPreattachLag is the lag at which a replica would take too long to catch up with a new source. Heartbeats are written every second.
+const maxPreattachLag = 3 * time.Second
 
-// CapabilityAside is what agents call that they may follow another replica for a while. One without it stops its applier to change the source, and
-// MySQL lets that wait a minute for the rest of a transaction that a primary which still takes writes has sent in part.
-const CapabilityAside = "set_source_2"
+// CapabilityTemporarySource is advertised by agents that can temporarily replicate from another replica. Older agents stop the applier to change the source. MySQL then waits up to a minute for the rest of a transaction that the still-writable primary has partially sent.
+const CapabilityTemporarySource = "set_source_2"
 
-// Near chooses the replica that may follow the next primary before that reigns, so that it is there to acknowledge its first commit: the
-// first by alias that will acknowledge, replicates from the present primary, is not held up, and says that it can. It is empty if there is none, or one is there already, if nobody
-// has to acknowledge, or if the next primary itself does not acknowledge now, since commits would then be without.
-func Near(s Shard, next string) string {
+// ChoosePreattach selects a replica to attach to the next primary before the promotion, so that it can acknowledge the first commit. It returns the first replica, by alias, that will send ACKs, replicates from the current primary without stalling, and supports a temporary source.
+//
+// It returns "" if no replica qualifies, one is already attached, or semi-sync is not used. It also returns "" if the next primary is not sending ACKs now, because the current primary could then be left without any.
+func ChoosePreattach(s Shard, next string) string {
 	old, records := s.Record.GetPrimary(), s.records()
 	source, ok := s.Tablets[old]
 	if !ok || !durability.SemiSync(s.Keyspace, records, next) || !slices.Contains(durability.Ackers(s.Keyspace, records, old), next) {
 		return ""
 	}
-	fit := func(alias string) bool {
+	eligible := func(alias string) bool {
 		t := s.Tablets[alias]
 		lag := t.Status.GetLag().GetHeartbeatLag()
-		return t.replicating(source.Record) == fact.True && !t.heldUp() && lag != nil && lag.AsDuration() < nearLag
+		return t.replicating(source.Record) == fact.True && !t.applierStalled() && lag != nil && lag.AsDuration() < maxPreattachLag
 	}
-	if !fit(next) || !s.Tablets[next].Status.GetSemiSync().GetReplicaActive() {
+	if !eligible(next) || !s.Tablets[next].Status.GetSemiSync().GetReplicaActive() {
 		return ""
 	}
 	best := ""
@@ -37,8 +36,8 @@ func Near(s Shard, next string) string {
 		if s.Tablets[alias].replicating(s.Tablets[next].Record) == fact.True {
 			return ""
 		}
-		can := slices.Contains(s.Tablets[alias].Status.GetCapabilities().GetNames(), CapabilityAside)
-		if best == "" && alias != old && can && fit(alias) {
+		supported := slices.Contains(s.Tablets[alias].Status.GetCapabilities().GetNames(), CapabilityTemporarySource)
+		if best == "" && alias != old && supported && eligible(alias) {
 			best = alias
 		}
 	}

@@ -8,23 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// overtaken names a transaction that was begun on a replica of MariaDB itself and that one of the others lacks, though the replica has
-// replicated on since, so that its position does not tell: where its own transaction is, it lacks one of its primary's, whose number was
-// taken. "" if there is none, or nobody can tell.
+// maskedErrant returns an errant GTID of a MariaDB replica that its position no longer shows, because the replica has continued to replicate. Such a replica also lacks the primary's transaction with the same sequence number. The result is "" if there is none or it cannot be determined.
 //
-// The state of a binary log has the last transaction of each server. A replica's own can only be of a reign before the present one, and
-// whoever has the first transaction of the present reign has all of those before: only the others that do are asked.
-func (s Shard) overtaken(alias string, others []string) string {
+// gtid_binlog_state holds the last GTID from each server. A GTID that originated on the replica is legitimate only if it belongs to an earlier term. A server that has the current term's first transaction has all of those, so only such servers are used for comparison.
+func (s Shard) maskedErrant(alias string, others []string) string {
 	t := s.Tablets[alias]
 	sv := t.Status.GetServer()
-	if t.family() != gtid.MariaDB || sv.GetServerId() == 0 {
+	if t.gtidFlavor() != gtid.MariaDB || sv.GetServerId() == 0 {
 		return ""
 	}
-	begun, ok := lastOfEach(sv)
+	state, ok := binlogState(sv)
 	if !ok {
 		return ""
 	}
-	for _, mine := range begun {
+	for _, mine := range state {
 		if mine.Server != sv.GetServerId() {
 			continue
 		}
@@ -37,14 +34,14 @@ func (s Shard) overtaken(alias string, others []string) string {
 	return ""
 }
 
-// lacks says whether a server that has begun to follow the present reign, or reigns, certainly has not got a transaction of an earlier one.
+// lacks reports whether t has reached the current term and is certain not to have the given earlier transaction.
 func (s Shard) lacks(t Tablet, old gtid.Triple) bool {
-	return s.begun(t) == fact.True && t.misses(old)
+	return s.reachedCurrentTerm(t) == fact.True && t.lacksGTID(old)
 }
 
-// misses says that neither the position of a server of MariaDB nor the state of its binary log has a transaction; false if it does not tell the state.
-func (t Tablet) misses(old gtid.Triple) bool {
-	listed, ok := lastOfEach(t.Status.GetServer())
+// lacksGTID reports whether a GTID is in neither the position nor the binlog state of a MariaDB server. It returns false if the state was not reported.
+func (t Tablet) lacksGTID(old gtid.Triple) bool {
+	listed, ok := binlogState(t.Status.GetServer())
 	if !ok {
 		return false
 	}
@@ -54,16 +51,16 @@ func (t Tablet) misses(old gtid.Triple) bool {
 	})
 }
 
-// begun says whether a server has the first transaction of the present reign, and so all of those before.
-func (s Shard) begun(t Tablet) fact.Truth {
+// reachedCurrentTerm reports whether t has the first transaction of the current term, and therefore all earlier ones.
+func (s Shard) reachedCurrentTerm(t Tablet) fact.Truth {
 	if t.Status == nil {
 		return fact.Unknown
 	}
 	return is(t.Status.ReignTerm, func(term uint64) bool { return term >= s.Record.GetTerm() })
 }
 
-// lastOfEach is the state of a server's binary log; false if it is not known.
-func lastOfEach(sv *tabletv1.ServerStatus) ([]gtid.Triple, bool) {
+// binlogState parses a server's gtid_binlog_state. It returns false if the state is unknown.
+func binlogState(sv *tabletv1.ServerStatus) ([]gtid.Triple, bool) {
 	if sv == nil || sv.BinlogState == nil {
 		return nil, false
 	}

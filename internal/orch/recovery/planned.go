@@ -12,15 +12,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// Planned decides on the hand-over from a primary whose server answers to asked, or to the best replica if asked is empty. The statuses
-// of the replicas must have been read before that of the primary, so that what a replica has and the primary lacks is
-// errant and not merely newer.
-func Planned(s Shard, asked string) (Plan, error) {
+// PlanSwitchover plans a planned reparent from a responding primary to the requested tablet, or to the best replica if requested is empty. The replicas' statuses must have been read before the primary's, so that a transaction that only a replica has is errant and not merely newer.
+func PlanSwitchover(s Shard, requested string) (Plan, error) {
 	old := s.Record.GetPrimary()
 	if s.Record.GetTerm() == 0 || old == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialise it first", s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
 	}
-	if err := s.Outdated(); err != nil {
+	if err := s.CheckRecordCurrent(); err != nil {
 		return Plan{}, err
 	}
 	primary, ok := s.Tablets[old]
@@ -30,15 +28,15 @@ func Planned(s Shard, asked string) (Plan, error) {
 	if err := checkPrimary(s, primary); err != nil {
 		return Plan{}, err
 	}
-	next := asked
-	if asked != "" {
-		if err := s.checkAsked(asked); err != nil {
+	next := requested
+	if requested != "" {
+		if err := s.checkRequested(requested); err != nil {
 			return Plan{}, err
 		}
-		if asked == old {
-			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is the primary of shard %s already", asked, s.Path()))
+		if requested == old {
+			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is already the primary of shard %s", requested, s.Path()))
 		}
-		if err := checkSuccessor(s, asked); err != nil {
+		if err := checkSuccessor(s, requested); err != nil {
 			return Plan{}, err
 		}
 	} else {
@@ -48,62 +46,60 @@ func Planned(s Shard, asked string) (Plan, error) {
 		}
 	}
 	p := s.plan(next, nil)
-	if ok, why := s.follows(next, []string{old}); ok != fact.True {
-		p.Notes = append(p.Notes, why+": it stays without replication until it has been upgraded")
+	if ok, why := s.versionsCompatible(next, []string{old}); ok != fact.True {
+		p.Notes = append(p.Notes, why+"; the old primary will not replicate until it is upgraded")
 	}
 	if d := s.Tablets[next].delay(); d > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("%s holds each transaction back for %s on purpose, and so gets to where the primary is too late: set its SOURCE_DELAY to 0 first", next, d))
+		p.Notes = append(p.Notes, fmt.Sprintf("%s has a configured delay of %s and will not catch up in time; set its SOURCE_DELAY to 0 first", next, d))
 	}
 	return p, checkAckers(s, p)
 }
 
-// checkPrimary does not ask whether the primary takes writes: one that was fenced and left so is handed over all the same.
+// checkPrimary verifies that the primary can be demoted. It need not be writable, because a planned reparent can also replace a primary that was left fenced.
 func checkPrimary(s Shard, primary Tablet) error {
 	alias := primary.Record.GetAlias()
-	if err := require(primary.Responding(), fmt.Sprintf("the server of the primary %s answers", alias), primary); err != nil {
+	if err := require(primary.Responding(), fmt.Sprintf("the server of the primary %s responds", alias), primary); err != nil {
 		return err
 	}
-	if had := s.unapplied(); had.Known() && covers(primary.Executed(), had) != fact.True {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("the primary %s has not applied all that it has received, so it cannot hand that over: pelorus status says what holds it up", alias))
+	if received := s.pendingPrimaryPosition(); received.Known() && covers(primary.Executed(), received) != fact.True {
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it", alias))
 	}
 	term := is(primary.Status.Term, func(v uint64) bool { return v <= s.Record.GetTerm() })
-	return require(term, fmt.Sprintf("the primary %s reigns in term %d", alias, s.Record.GetTerm()), primary)
+	return require(term, fmt.Sprintf("%s is primary in term %d", alias, s.Record.GetTerm()), primary)
 }
 
-// checkSuccessor says why a replica may not take over; nil if it may.
+// checkSuccessor returns an error if the replica cannot be promoted.
 func checkSuccessor(s Shard, alias string) error {
 	t, primary := s.Tablets[alias], s.Tablets[s.Record.GetPrimary()]
-	if err := require(t.Responding(), fmt.Sprintf("the server of %s answers", alias), t); err != nil {
+	if err := require(t.Responding(), fmt.Sprintf("the server of %s responds", alias), t); err != nil {
 		return err
 	}
 	if err := require(t.replicating(primary.Record), fmt.Sprintf("%s replicates from the primary, with both threads running", alias), t); err != nil {
 		return err
 	}
-	// The old primary is not asked: it may be the last one that has to be upgraded.
-	if ok, why := s.follows(alias, s.answering(alias, s.Record.GetPrimary())); ok != fact.True {
+	// Ignore the old primary's version, because it may be the last server to be upgraded.
+	if ok, why := s.versionsCompatible(alias, s.reachable(alias, s.Record.GetPrimary())); ok != fact.True {
 		return require(ok, fmt.Sprintf("all other replicas can replicate from %s: %s", alias, why), t)
 	}
-	if own := s.overtaken(alias, []string{s.Record.GetPrimary()}); own != "" {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has transactions that the primary lacks, and has replicated on since: %s", alias, own))
+	if masked := s.maskedErrant(alias, []string{s.Record.GetPrimary()}); masked != "" {
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions masked by later replication: %s", alias, masked))
 	}
 	mine, theirs := t.Executed(), primary.Executed()
 	switch gtid.Compare(mine, theirs) {
 	case gtid.Equal, gtid.Behind:
 		return nil
 	case gtid.Unknown:
-		return require(fact.Unknown, fmt.Sprintf("%s has transactions that the primary lacks", alias), t)
+		return require(fact.Unknown, fmt.Sprintf("%s has errant transactions", alias), t)
 	}
-	extra, err := mine.Subtract(theirs)
+	errant, err := mine.Subtract(theirs)
 	if err != nil {
-		return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("what %s has beyond the primary (%v)", alias, err))
+		return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("which transactions %s has that the primary lacks (%v)", alias, err))
 	}
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has transactions that the primary lacks: %s", alias, extra))
+	return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions: %s", alias, errant))
 }
 
-// Underway are the replicas that have transactions which the primary itself began and has not committed by its latest status: a commit that
-// waits for its acknowledgement is executed on a replica of MySQL before it is on the primary. Their later statuses tell nothing new;
-// the primary's next ones do. On MariaDB the primary's position comes first.
-func Underway(s Shard) []string {
+// AheadOfPrimary returns the replicas that have executed transactions from the primary which the primary does not yet report as committed. On MySQL, a replica can apply a transaction while the primary still waits for its ACK. The caller resolves this by refreshing only the primary's status. On MariaDB, the primary's position advances first.
+func AheadOfPrimary(s Shard) []string {
 	primary := s.Tablets[s.Record.GetPrimary()]
 	theirs, ok := primary.Executed().Set()
 	if !ok {
@@ -115,15 +111,15 @@ func Underway(s Shard) []string {
 		if !ok || alias == s.Record.GetPrimary() {
 			continue
 		}
-		if slices.ContainsFunc(mine.Subtract(theirs).SIDs(), func(id gtid.SID) bool { return id.Of(primary.Status.GetServer().GetServerUuid()) }) {
+		if slices.ContainsFunc(mine.Subtract(theirs).SIDs(), func(id gtid.SID) bool { return id.HasUUID(primary.Status.GetServer().GetServerUuid()) }) {
 			out = append(out, alias)
 		}
 	}
 	return out
 }
 
-// answering are the tablets whose agents answered, in order, without those named.
-func (s Shard) answering(without ...string) []string {
+// reachable returns the sorted aliases of the tablets whose agents responded, except those in without.
+func (s Shard) reachable(without ...string) []string {
 	var out []string
 	for _, alias := range s.aliases() {
 		if s.Tablets[alias].Status != nil && !slices.Contains(without, alias) {
@@ -133,7 +129,7 @@ func (s Shard) answering(without ...string) []string {
 	return out
 }
 
-// bestSuccessor prefers those that are not held up, then by promotion rule, then the primary's cell, then the most advanced, then the lowest alias.
+// bestSuccessor prefers replicas whose applier is not stalled, then the better promotion rule, the primary's cell, the most advanced position and the lowest alias.
 func bestSuccessor(s Shard) (string, error) {
 	var best string
 	var reasons []error
@@ -157,12 +153,12 @@ func bestSuccessor(s Shard) (string, error) {
 	return best, nil
 }
 
-// better compares two candidates that both may reign; the one that comes first by alias stays if neither is better.
+// better reports whether a is strictly better than b. Both must be eligible for promotion.
 func better(a, b Tablet, cell string) bool {
-	if x, y := a.heldUp(), b.heldUp(); x != y {
+	if x, y := a.applierStalled(), b.applierStalled(); x != y {
 		return y
 	}
-	if x, y := a.reluctance(), b.reluctance(); x != y {
+	if x, y := a.promotionRank(), b.promotionRank(); x != y {
 		return x < y
 	}
 	if inA, inB := a.Record.GetCell() == cell, b.Record.GetCell() == cell; inA != inB {
@@ -179,33 +175,31 @@ func noCandidate(s Shard, reasons []error) error {
 	return errcode.New(errcode.NoCandidate, s.Path(), detail)
 }
 
-// checkAckers refuses a plan under which every commit would wait for ever.
+// checkAckers rejects a plan under which no replica could acknowledge the new primary's commits.
 func checkAckers(s Shard, p Plan) error {
 	if !p.SemiSync {
 		return nil
 	}
-	answering := 0
+	available := 0
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), p.New) {
-		if ok, _ := s.follows(p.New, []string{alias}); ok == fact.True && s.Tablets[alias].Responding() == fact.True {
-			answering++
+		if ok, _ := s.versionsCompatible(p.New, []string{alias}); ok == fact.True && s.Tablets[alias].Responding() == fact.True {
+			available++
 		}
 	}
-	if answering < durability.Acks {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("under %s no other replica of shard %s answers and could acknowledge its commits", p.New, s.Path()))
+	if available < durability.Acks {
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("cannot promote %s: no other replica of shard %s is available to acknowledge its commits", p.New, s.Path()))
 	}
 	return nil
 }
 
-// Initial decides on the first primary of a shard: asked, or the replica with the lowest alias. All servers must answer and
-// be at the same position; with force only the new primary must answer, and others may differ (they are then left alone
-// until somebody restores them).
-func Initial(s Shard, asked string, force bool) (Plan, error) {
+// PlanInitial selects the first primary of a shard: the requested tablet, or the replica with the lowest UID. All servers must respond and be at the same position. With force, only the new primary must respond, and servers that differ stay detached until an operator restores them.
+func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() != 0 || s.Record.GetPrimary() != "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has had a primary already: %s in term %d", s.Path(), s.Record.GetPrimary(), s.Record.GetTerm()))
+		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s is already initialized: %s is primary in term %d", s.Path(), s.Record.GetPrimary(), s.Record.GetTerm()))
 	}
-	next := asked
-	if asked != "" {
-		if err := s.checkAsked(asked); err != nil {
+	next := requested
+	if requested != "" {
+		if err := s.checkRequested(requested); err != nil {
 			return Plan{}, err
 		}
 	} else {
@@ -219,26 +213,26 @@ func Initial(s Shard, asked string, force bool) (Plan, error) {
 		return Plan{}, noCandidate(s, nil)
 	}
 	first := s.Tablets[next]
-	if err := require(first.Responding(), fmt.Sprintf("the server of %s answers", next), first); err != nil {
+	if err := require(first.Responding(), fmt.Sprintf("the server of %s responds", next), first); err != nil {
 		return Plan{}, err
 	}
-	outside, source := s.outsider(first)
-	if outside == fact.Unknown && !force {
-		return Plan{}, require(outside, fmt.Sprintf("%s replicates from a server that is no tablet of %s", next, s.Path()), first)
+	external, source := s.externalSource(first)
+	if external == fact.Unknown && !force {
+		return Plan{}, require(external, fmt.Sprintf("%s replicates from a server outside shard %s", next, s.Path()), first)
 	}
-	if outside == fact.True && !force {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s replicates from %s, which is no tablet of %s, and would get nothing from there any more: stop its replication first, or use --force", next, source, s.Path()))
+	if external == fact.True && !force {
+		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s replicates from %s, which is outside shard %s, and promotion would end that replication; stop it first, or use --force", next, source, s.Path()))
 	}
 	p := s.plan(next, nil)
-	for _, t := range s.Tablets { // agents refuse the terms that they have seen, though the topology may have lost them
+	for _, t := range s.Tablets { // agents reject terms they have seen, even if the topology lost them
 		p.Term = max(p.Term, t.Status.GetTerm()+1)
 	}
 	err := checkEqual(s, &p, force)
 	return p, err
 }
 
-// outsider says whether a tablet replicates from a server that is none of the shard's, and from which.
-func (s Shard) outsider(t Tablet) (fact.Truth, string) {
+// externalSource reports whether a tablet replicates from a server outside the shard, and returns that server's address.
+func (s Shard) externalSource(t Tablet) (fact.Truth, string) {
 	r := t.Status.GetReplication()
 	if r == nil {
 		return fact.Unknown, ""
@@ -261,7 +255,7 @@ func (s Shard) outsider(t Tablet) (fact.Truth, string) {
 func checkEqual(s Shard, p *Plan, force bool) error {
 	mine := s.Tablets[p.New].Executed()
 	var attached []string
-	for _, alias := range p.Followers {
+	for _, alias := range p.Replicas {
 		t := s.Tablets[alias]
 		cond := fact.False
 		switch gtid.Compare(t.Executed(), mine) {
@@ -280,6 +274,6 @@ func checkEqual(s Shard, p *Plan, force bool) error {
 			p.Notes = append(p.Notes, fmt.Sprintf("%s is left unattached: %v", alias, err))
 		}
 	}
-	p.Followers = attached
+	p.Replicas = attached
 	return nil
 }

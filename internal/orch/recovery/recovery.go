@@ -1,9 +1,6 @@
-// Package recovery decides what may be done about a finding, and who may reign: whether people have forbidden it, whether it was
-// tried a moment ago or is under way, whether a planned hand-over is safe, which replica replaces a lost primary without
-// losing an acknowledged transaction, and who comes first in a new shard.
+// Package recovery decides whether a recovery may run and which tablet becomes primary. It checks operator policy, cooldowns and running recoveries. It also plans reparents: it verifies that a planned reparent is safe, selects a failover candidate that loses no acknowledged transaction, and selects the first primary of a shard.
 //
-// It is pure: it gets what was observed and returns a ruling, a plan or a refusal with its reason; package reparent acts. What is
-// not known never counts in favour of acting.
+// The package is pure. It takes observations and returns a decision, a plan or an error, and package reparent performs the plan. An unknown fact never counts in favor of acting.
 package recovery
 
 import (
@@ -22,41 +19,40 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// Tablet is a tablet's record with what its agent has just said. Status is nil if it did not answer.
+// Tablet is a tablet record with a fresh status. Status is nil if the agent did not respond.
 type Tablet struct {
 	Record      *topov1.Tablet
 	Status      *tabletv1.FullStatus
 	Unreachable string
 }
 
-// Shard is what is known of a shard when a decision is due.
+// Shard holds the records and tablet statuses on which a decision is based.
 type Shard struct {
 	Keyspace *topov1.Keyspace
 	Record   *topov1.Shard
 	Tablets  map[string]Tablet
 }
 
-// Plan says who reigns next and who follows.
+// Plan names the next primary and its replicas.
 type Plan struct {
-	// Old is the alias of the present primary, empty before the first.
+	// Old is the alias of the current primary. It is empty for an uninitialized shard.
 	Old string
 	New string
-	// Term is that of the new reign.
+	// Term is the new primary term.
 	Term uint64
-	// CatchUp is the alias of a replica that has more than New and may not reign: New replicates from it before it reigns. Empty if
-	// New has everything.
+	// CatchUp is the alias of a non-promotable replica that is ahead of New. New replicates from it before the promotion. It is empty if New has all transactions.
 	CatchUp string
-	// Inherits is all that New has when it has fetched and applied everything, which the record of its reign is to say. Only an emergency knows it beforehand.
-	Inherits gtid.Position
-	// SemiSync says whether commits must be acknowledged under the new primary.
+	// PromotionPosition is the position that New has after it has caught up, to be stored in the shard record. Only an emergency plan knows it in advance.
+	PromotionPosition gtid.Position
+	// SemiSync is true if commits on the new primary must wait for an ACK.
 	SemiSync bool
-	// Followers are all other tablets, in order, the old primary included.
-	Followers []string
-	// Notes are what an operator should know of how it was decided.
+	// Replicas lists all other tablets in order, including the old primary.
+	Replicas []string
+	// Notes holds remarks on the decision for the operator.
 	Notes []string
 }
 
-// Path is KEYSPACE/SHARD.
+// Path returns KEYSPACE/SHARD.
 func (s Shard) Path() string { return s.Record.GetKeyspace() + "/" + s.Record.GetName() }
 
 // aliases returns all aliases in order, so that decisions do not depend on the order of a map.
@@ -77,7 +73,7 @@ func (s Shard) records() map[string]*topov1.Tablet {
 	return out
 }
 
-// plan fills in what follows from the choice.
+// plan builds the plan for promoting next.
 func (s Shard) plan(next string, notes []string) Plan {
 	p := Plan{
 		Old: s.Record.GetPrimary(), New: next, Term: s.Record.GetTerm() + 1,
@@ -85,19 +81,19 @@ func (s Shard) plan(next string, notes []string) Plan {
 	}
 	for _, alias := range s.aliases() {
 		if alias != next {
-			p.Followers = append(p.Followers, alias)
+			p.Replicas = append(p.Replicas, alias)
 		}
 	}
 	return p
 }
 
-// Promotable says whether the topology allows a tablet to reign.
+// Promotable reports whether a tablet's type and promotion rule allow it to become primary.
 func Promotable(rec *topov1.Tablet) bool {
 	return durability.Acknowledges(rec) && rec.GetPromotion() != topov1.Promotion_PROMOTION_MUST_NOT
 }
 
-// reluctance orders tablets by their promotion rule: who has the least is taken where other things are equal.
-func (t Tablet) reluctance() int {
+// promotionRank orders tablets by promotion rule. Among otherwise equal candidates, the lowest rank wins.
+func (t Tablet) promotionRank() int {
 	switch t.Record.GetPromotion() {
 	case topov1.Promotion_PROMOTION_PREFER:
 		return 0
@@ -109,7 +105,7 @@ func (t Tablet) reluctance() int {
 	return 1
 }
 
-// version is the version of the tablet's server: as reported, or as registered if agent or server did not answer. Nil is unknown.
+// version returns the reported server version, or the one in the tablet record if the agent or server did not respond. It returns nil if the version is unknown.
 func (t Tablet) version() *flavor.Flavor {
 	text, name := t.Status.GetServer().GetVersion(), t.Status.GetServer().GetFlavor()
 	if text == "" && (t.Status == nil || t.Responding() == fact.False) {
@@ -125,12 +121,11 @@ func (t Tablet) version() *flavor.Flavor {
 	return fl
 }
 
-// follows says whether the servers of all those named can replicate from that of next, with a reason if not. Of servers that run
-// next's own version or a newer one it is certain, of one that does not tell its version it is unknown.
-func (s Shard) follows(next string, followers []string) (fact.Truth, string) {
+// versionsCompatible reports whether all given replicas can replicate from next, with a reason if not. A replica can if it runs the same or a newer version. The result is unknown if a version is unknown.
+func (s Shard) versionsCompatible(next string, replicas []string) (fact.Truth, string) {
 	source := s.Tablets[next].version()
 	ok, why := fact.True, ""
-	for _, alias := range followers {
+	for _, alias := range replicas {
 		if alias == next {
 			continue
 		}
@@ -140,35 +135,35 @@ func (s Shard) follows(next string, followers []string) (fact.Truth, string) {
 			return fact.Unknown, fmt.Sprintf("the version of %s is not known", next)
 		case mine == nil:
 			ok, why = fact.Unknown, fmt.Sprintf("the version of %s is not known", alias)
-		case !mine.CanFollow(source):
+		case !mine.CanReplicateFrom(source):
 			return fact.False, fmt.Sprintf("%s (%s) cannot replicate from %s (%s)", alias, mine, next, source)
 		}
 	}
 	return ok, why
 }
 
-// checkAsked refuses a tablet that was asked for and cannot reign whatever is observed.
-func (s Shard) checkAsked(asked string) error {
-	t, ok := s.Tablets[asked]
+// checkRequested returns an error if the topology records alone rule out promoting the requested tablet.
+func (s Shard) checkRequested(requested string) error {
+	t, ok := s.Tablets[requested]
 	if !ok {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", asked, s.Path()))
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", requested, s.Path()))
 	}
 	if t.Record.GetPromotion() == topov1.Promotion_PROMOTION_MUST_NOT {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s must not become primary by its promotion rule", asked))
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("the promotion rule of tablet %s does not allow it to become primary", requested))
 	}
 	if !Promotable(t.Record) {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is of type %s; only a replica can become primary", asked, TypeName(t.Record.GetType())))
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is of type %s; only a replica can become primary", requested, TypeName(t.Record.GetType())))
 	}
 	return nil
 }
 
-// TypeName is a tablet type as people write it.
+// TypeName returns the user-facing name of a tablet type.
 func TypeName(t topov1.TabletType) string {
 	return strings.ToLower(strings.TrimPrefix(t.String(), "TABLET_TYPE_"))
 }
 
-// family is the GTID family of a tablet, by what its agent reported or else by its record.
-func (t Tablet) family() gtid.Family {
+// gtidFlavor returns the tablet's GTID flavor from its status, falling back to its record.
+func (t Tablet) gtidFlavor() gtid.Flavor {
 	flavor := t.Record.GetFlavor()
 	if reported := t.Status.GetServer().GetFlavor(); reported != "" {
 		flavor = reported
@@ -179,22 +174,22 @@ func (t Tablet) family() gtid.Family {
 	case "mariadb":
 		return gtid.MariaDB
 	}
-	return gtid.NoFamily
+	return gtid.NoFlavor
 }
 
-// position reads a position that was reported; nil is unknown.
+// position parses a reported position. The result is unknown if text is nil or invalid.
 func (t Tablet) position(text *string) gtid.Position {
-	if text == nil || t.family() == gtid.NoFamily {
+	if text == nil || t.gtidFlavor() == gtid.NoFlavor {
 		return gtid.Position{}
 	}
-	p, err := gtid.Parse(t.family(), *text)
+	p, err := gtid.Parse(t.gtidFlavor(), *text)
 	if err != nil {
 		return gtid.Position{}
 	}
 	return p
 }
 
-// Executed is the whole position of the tablet's server; unknown if it was not reported.
+// Executed returns the server's executed position, which is unknown if it was not reported.
 func (t Tablet) Executed() gtid.Position {
 	if t.Status == nil || t.Status.Server == nil {
 		return gtid.Position{}
@@ -202,7 +197,7 @@ func (t Tablet) Executed() gtid.Position {
 	return t.position(t.Status.Server.Executed)
 }
 
-// Responding says whether the tablet's server answers its agent.
+// Responding reports whether the tablet's server responds to its agent.
 func (t Tablet) Responding() fact.Truth {
 	if t.Status == nil || t.Status.Server == nil {
 		return fact.Unknown
@@ -210,7 +205,7 @@ func (t Tablet) Responding() fact.Truth {
 	return truth(t.Status.Server.Responding)
 }
 
-// writable says whether the server takes writes: not fenced, and not read-only.
+// writable reports whether the server is neither fenced nor read-only.
 func (t Tablet) writable() fact.Truth {
 	if t.Status == nil || t.Status.Server == nil {
 		return fact.Unknown
@@ -218,8 +213,8 @@ func (t Tablet) writable() fact.Truth {
 	return fact.And(truth(t.Status.Fenced).Not(), truth(t.Status.Server.ReadOnly).Not())
 }
 
-// Open says whether a status is that of a primary which takes writes in the term.
-func Open(status *tabletv1.FullStatus, term uint64) fact.Truth {
+// WritableInTerm reports whether status shows a primary that accepts writes in the given term or a later one.
+func WritableInTerm(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	t := Tablet{Status: status}
 	if status == nil {
 		return fact.Unknown
@@ -227,33 +222,32 @@ func Open(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	return fact.And(t.Responding(), t.writable(), is(status.Term, func(v uint64) bool { return v >= term }))
 }
 
-// Needless is the fact under which an emergency reparent leaves why it has replaced nobody: that is no failure, and forbids no other one.
-const Needless = "needless"
+// FactUnneeded is the workflow fact that records why an emergency reparent was no longer needed. That outcome is not a failure and does not block another attempt.
+const FactUnneeded = "needless"
 
-// Unopened is the fact under which a reparent that is done leaves why the new primary did not open while it was waited for, though it reigns.
-const Unopened = "unopened"
+// FactNotWritable is the workflow fact that records why the new primary had not become writable when a completed reparent stopped waiting for it.
+const FactNotWritable = "unopened"
 
-// Unheard is the fact under which an emergency reparent that fails leaves the replicas that did not answer it; see Past.
-const Unheard = "unheard"
+// FactUnresponsive is the workflow fact that lists the replicas that did not respond to a failed emergency reparent. See Attempt.
+const FactUnresponsive = "unheard"
 
-// Serves says whether a status is that of a primary which takes writes in the term, and whose commits come back.
+// Serves reports whether status shows a primary that accepts writes in the given term and whose commits complete promptly.
 func Serves(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	sv := status.GetServer()
 	if sv == nil || sv.CommitBlockedFor == nil {
 		return fact.Unknown
 	}
-	return fact.And(Open(status, term), fact.Of(sv.GetCommitBlockedFor().AsDuration() < analysis.Flowing))
+	return fact.And(WritableInTerm(status, term), fact.Of(sv.GetCommitBlockedFor().AsDuration() < analysis.MaxHealthyCommitTime))
 }
 
-// farBehind is a lag at which a replica does not come to reign within the time of a reparent, or not without a long wait of clients.
-const farBehind = 30 * time.Second
+// maxCandidateLag is the lag above which promoting a replica would exceed the reparent timeout or block clients for a long time.
+const maxCandidateLag = 30 * time.Second
 
-// delay is for how long a replica is known to hold each transaction back on purpose.
+// delay returns the replica's SOURCE_DELAY, or zero if it was not reported.
 func (t Tablet) delay() time.Duration { return t.Status.GetReplication().GetDelay().AsDuration() }
 
-// heldUp says that a replica is known not to get on with what it has received: its applier stopped with an error or waits for a lock, or it is far
-// behind, or holds transactions back on purpose. Agents of 0.1 report neither locks nor that; how far it is behind tells it too.
-func (t Tablet) heldUp() bool {
+// applierStalled reports whether a replica is known not to keep up with its relay log: its applier has failed, waits for a lock, has a configured delay, or is far behind. Agents of release 0.1 report neither locks nor delays, but the lag reveals both.
+func (t Tablet) applierStalled() bool {
 	if t.Status == nil {
 		return false
 	}
@@ -264,10 +258,10 @@ func (t Tablet) heldUp() bool {
 		}
 	}
 	lag := t.Status.GetLag().GetHeartbeatLag()
-	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 || lag != nil && lag.AsDuration() > farBehind
+	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 || lag != nil && lag.AsDuration() > maxCandidateLag
 }
 
-// replicating says whether both threads run and the source is the tablet src.
+// replicating reports whether both replication threads are running and the source is src.
 func (t Tablet) replicating(src *topov1.Tablet) fact.Truth {
 	if t.Status == nil || t.Status.Replication == nil {
 		return fact.Unknown
@@ -275,7 +269,7 @@ func (t Tablet) replicating(src *topov1.Tablet) fact.Truth {
 	return fact.And(t.receiving(src), is(t.Status.Replication.Applier, func(v string) bool { return v == "Yes" }))
 }
 
-// receiving says whether the tablet gets what the tablet src writes: it acknowledges that though it may not apply it.
+// receiving reports whether the receiver is connected to src. Such a replica can send ACKs even if its applier is stopped.
 func (t Tablet) receiving(src *topov1.Tablet) fact.Truth {
 	if t.Status == nil || t.Status.Replication == nil {
 		return fact.Unknown
@@ -300,30 +294,29 @@ func is[T any](p *T, pred func(T) bool) fact.Truth {
 	return fact.False
 }
 
-// require turns a condition into a refusal: by state if it is false, by missing evidence if nobody knows.
+// require returns nil if cond is true, a RefusedByState error if it is false, and an EvidenceMissing error if it is unknown.
 func require(cond fact.Truth, what string, t Tablet) error {
 	switch cond {
 	case fact.True:
 		return nil
 	case fact.False:
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("it is not so that %s", what))
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("precondition not met: %s", what))
 	}
 	if t.Status == nil && t.Unreachable != "" {
-		what += " (its agent: " + t.Unreachable + ")"
+		what += " (agent error: " + t.Unreachable + ")"
 	}
 	return errcode.New(errcode.EvidenceMissing, "whether "+what)
 }
 
-// Outdated refuses to end the reign in the record if tablets remember a later one: the topology was restored from an old backup, and the term that
-// would follow in the record belongs to another reign already. If more of them remember the record's own reign, the others come from a deleted shard.
-func (s Shard) Outdated() error {
+// CheckRecordCurrent returns an error if tablets have stored a later term than the shard record. The topology was then restored from an old backup, and the record's next term has already been used. If more tablets agree with the record, the others are assumed to come from a deleted shard.
+func (s Shard) CheckRecordCurrent() error {
 	var same, later int
-	var witness string
+	var newer string
 	for _, alias := range s.aliases() {
 		switch st := s.Tablets[alias].Status; {
 		case st.GetTermPrimary() == "":
 		case st.GetTerm() > s.Record.GetTerm():
-			witness = alias
+			newer = alias
 			later++
 		case st.GetTerm() == s.Record.GetTerm() && st.GetTermPrimary() == s.Record.GetPrimary():
 			same++
@@ -332,9 +325,8 @@ func (s Shard) Outdated() error {
 	if later == 0 || same > later {
 		return nil
 	}
-	st := s.Tablets[witness].Status
+	st := s.Tablets[newer].Status
 	return errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"the record of shard %s is of term %d, and %s remembers that %s reigns in term %d, as after the topology was restored from an old backup: "+
-			"the record is put right first (see pelorus orchestrator analyse %s), or %s is taken out if it comes from a shard that was deleted",
-		s.Path(), s.Record.GetTerm(), witness, st.GetTermPrimary(), st.GetTerm(), s.Path(), witness))
+		"the record of shard %s has term %d, but %s reports that %s is primary in term %d; if the topology was restored from an old backup, repair the record first (see \"pelorus orchestrator analyse %s\"), or remove %s if it belongs to a deleted shard",
+		s.Path(), s.Record.GetTerm(), newer, st.GetTermPrimary(), st.GetTerm(), s.Path(), newer))
 }

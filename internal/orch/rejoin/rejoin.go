@@ -1,12 +1,8 @@
-// Package rejoin brings a tablet back whose data or history are not its shard's: what only its server has is saved to a file, its data are
-// replaced by a copy of another tablet's, and it follows the primary again. Two kinds of workflow do it: rejoin, for a server
-// with transactions of its own, such as a former primary, and copy, for one whose primary no longer has what it needs.
+// Package rejoin rebuilds a tablet that can no longer replicate from its primary. It saves the tablet's errant transactions to a file, replaces its data with a clone of another tablet, and waits for replication to resume. There are two workflow kinds: rejoin, for a server with errant transactions such as a former primary, and copy, for a replica that needs purged binlogs.
 //
-// Nothing that is in no file is given up unless a person forces it, no tablet loses its data before the primary and another replica
-// have what it has received, and the data of a primary are never touched. It does not rewind: a server that can undo its own
-// unacknowledged commits, as MariaDB does when it recovers from a crash as a replica, has done so before it could be found here.
+// Unsaved transactions are discarded only if an operator forces it. A tablet keeps its data until the primary and another replica have everything that it received. A primary's data is never replaced. The package does not rewind: a server that can roll back its unacknowledged commits, as MariaDB does in crash recovery as a replica, has already done so.
 //
-// A copy may take hours. It does not claim the shard but its tablet alone, so that no other recovery of the shard waits for it.
+// A clone may take hours, so the workflow claims only its tablet and does not block other recoveries on the shard.
 package rejoin
 
 import (
@@ -27,107 +23,103 @@ import (
 )
 
 const (
-	// lockTTL is how long the workflow stands still when its node dies.
+	// lockTTL is how long the workflow stalls if its control node dies.
 	lockTTL = 2 * time.Second
-	// lookEvery is the pause between two looks at what an agent is about.
-	lookEvery = 500 * time.Millisecond
-	// saveTime bounds saving transactions, which reads binary logs; shortTime the steps that only ask and tell; copyTime a copy of some
-	// terabytes; installTime the end of a server and its start on other data; joinTime what it takes to reach the primary.
-	saveTime    = 12 * time.Minute
-	shortTime   = time.Minute
-	copyTime    = 24 * time.Hour
-	installTime = 20 * time.Minute
-	joinTime    = 5 * time.Minute
-	// evidenceTime is how long an installation waits until the other tablets have said that they have all, so that a copy of hours is not
-	// thrown away for a moment's silence: their servers may just be being restarted. It is part of installTime.
-	evidenceTime = 2 * time.Minute
-	// strandedTime is for how long a tablet must have been unable to follow its primary before nobody waits for it any more: longer than a change of
-	// primary takes. In that time it is looked at looksStranded times.
-	strandedTime  = 30 * time.Second
-	looksStranded = 6
-	// copyTries is how many copies are begun, each of a donor that is chosen anew.
-	copyTries = 5
-	tries     = 3
+	// pollInterval is the time between two polls of an agent's progress.
+	pollInterval = 500 * time.Millisecond
+	// Step timeouts. saveTimeout allows for reading binlogs, shortTimeout for a few RPCs, and copyTimeout for several terabytes. installTimeout allows for restarting the server on the new data, and joinTimeout for connecting to the primary.
+	saveTimeout    = 12 * time.Minute
+	shortTimeout   = time.Minute
+	copyTimeout    = 24 * time.Hour
+	installTimeout = 20 * time.Minute
+	joinTimeout    = 5 * time.Minute
+	// defaultEvidenceTimeout is how long the install step waits for other tablets to confirm that they have all transactions. They may be restarting, and a brief outage should not waste hours of cloning. It counts toward installTimeout.
+	defaultEvidenceTimeout = 2 * time.Minute
+	// defaultStuckTimeout is how long a tablet must be unable to replicate before the workflow stops waiting. It is longer than a reparent takes. The tablet is checked stuckChecks times in that period.
+	defaultStuckTimeout = 30 * time.Second
+	stuckChecks         = 6
+	// maxCopyAttempts limits the clone attempts. Each one selects a donor again.
+	maxCopyAttempts = 5
+	maxAttempts     = 3
 )
 
-// Deps are what the workflows work with.
+// Deps holds the dependencies of the workflows.
 type Deps struct {
 	Topo   *topo.Topo
 	Agents survey.Agents
-	// Name is that of this node, Release that of its binary.
+	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
-	// EvidenceTime is how long an installation waits for what the other tablets have to say, two minutes if 0.
-	EvidenceTime time.Duration
-	// StrandedTime is for how long a tablet that runs on its copy must have been unable to follow the primary before the workflow ends
-	// without it, half a minute if 0.
-	StrandedTime time.Duration
+	// EvidenceTimeout is how long the install step waits for confirmation from the other tablets. The default is two minutes.
+	EvidenceTimeout time.Duration
+	// StuckTimeout is how long a cloned tablet must be unable to replicate before the workflow ends without it. The default is 30 seconds.
+	StuckTimeout time.Duration
 }
 
-// Kinds are rejoin and copy.
+// Kinds returns the rejoin and copy workflow kinds.
 func Kinds(d Deps) []run.Kind {
-	d.EvidenceTime, d.StrandedTime = cmp.Or(d.EvidenceTime, evidenceTime), cmp.Or(d.StrandedTime, strandedTime)
+	d.EvidenceTimeout, d.StuckTimeout = cmp.Or(d.EvidenceTimeout, defaultEvidenceTimeout), cmp.Or(d.StuckTimeout, defaultStuckTimeout)
 	return []run.Kind{kind{d, analysis.Rejoin}, kind{d, analysis.Copy}}
 }
 
-// kind is one of the two: they differ in the finding that calls for them.
+// kind implements both workflow kinds, which differ only in the finding that triggers them.
 type kind struct {
-	deps Deps
-	cure analysis.Recovery
+	deps   Deps
+	action analysis.Recovery
 }
 
 // Name implements run.Kind.
-func (k kind) Name() string { return string(k.cure) }
+func (k kind) Name() string { return string(k.action) }
 
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), fmt.Sprintf("a %s has no operation %s", k.cure, name))
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), fmt.Sprintf("a %s has no operation %s", k.action, name))
 	}
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
-		return run.Operation{}, fmt.Errorf("workflow %s: its spec cannot be read: %w", w.GetId(), err)
+		return run.Operation{}, fmt.Errorf("workflow %s: cannot decode the spec: %w", w.GetId(), err)
 	}
 	if spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.GetTerm() == 0 || spec.GetTablet() == "" {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "it is of a keyspace, a shard, a term and a tablet")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec must name a keyspace, shard, term and tablet")
 	}
 	return run.Operation{
 		Steps: k.steps(), Locks: []string{"tablets/" + spec.GetTablet()}, LockTTL: lockTTL,
-		WayOut: "wait until the tablet replicates on its copy; its old data are kept until then",
+		CancelHint: "wait until the cloned tablet replicates; its old data is kept until then",
 	}, nil
 }
 
 func (k kind) steps() []run.Step {
 	return []run.Step{
 		{
-			Step:    workflow.Step{Name: "check", ReadOnly: true, Changes: "nothing: is it called for, and whose data can be copied", Tries: tries},
-			Timeout: shortTime, Do: k.do(check),
+			Step:    workflow.Step{Name: "check", ReadOnly: true, Changes: "nothing: checks that a clone is needed and that a donor is available", Tries: maxAttempts},
+			Timeout: shortTimeout, Do: k.do(check),
 		},
 		{
-			Step:    workflow.Step{Name: "save extra transactions", Changes: "what only this server has is in a file on its machine", Tries: tries},
-			Timeout: saveTime, Do: k.do(save), Undo: k.do(keepFile),
+			Step:    workflow.Step{Name: "save extra transactions", Changes: "errant transactions are saved to a file on the tablet's host", Tries: maxAttempts},
+			Timeout: saveTimeout, Do: k.do(save), Undo: k.do(keepFile),
 		},
 		{
-			Step:    workflow.Step{Name: "set type restore", Changes: "gateways send the tablet nothing, and its acknowledgements do not count", Tries: tries},
-			Timeout: shortTime, Do: k.do(setRestore), Undo: k.do(resetType),
+			Step:    workflow.Step{Name: "set type restore", Changes: "gateways stop routing to the tablet, and its semi-sync ACKs no longer count", Tries: maxAttempts},
+			Timeout: shortTimeout, Do: k.do(setRestore), Undo: k.do(resetType),
 		},
 		{
-			Step:    workflow.Step{Name: "copy", Changes: "a copy of another tablet's data grows beside the tablet's own", Tries: copyTries},
-			Timeout: copyTime, Do: k.do(copyData), Undo: k.do(abandon),
+			Step:    workflow.Step{Name: "copy", Changes: "the donor's data is cloned alongside the tablet's current data", Tries: maxCopyAttempts},
+			Timeout: copyTimeout, Do: k.do(copyData), Undo: k.do(abandon),
 		},
 		{
 			Step: workflow.Step{
-				Name: "install the copy", Changes: "the server runs on the copy, and its old data are put aside",
-				NoReturn: "the old data are not the shard's", Tries: tries,
+				Name: "install the copy", Changes: "the server restarts on the clone, and its old data is kept as a backup",
+				NoReturn: "the old data does not match the shard", Tries: maxAttempts,
 			},
-			Timeout: installTime, Do: k.do(install), Done: k.installed,
+			Timeout: installTimeout, Do: k.do(install), Done: k.installed,
 		},
 		{
-			Step:    workflow.Step{Name: "wait until it replicates", Changes: "the tablet follows the primary, and its old data are removed"},
-			Timeout: joinTime, Do: k.do(join),
+			Step:    workflow.Step{Name: "wait until it replicates", Changes: "the tablet replicates from the primary, and its old data is removed"},
+			Timeout: joinTimeout, Do: k.do(join),
 		},
 		{
-			Step:    workflow.Step{Name: "reset type", Changes: "the tablet's type is what it was before"},
-			Timeout: shortTime, Do: k.do(resetType),
+			Step:    workflow.Step{Name: "reset type", Changes: "the tablet's previous type is restored"},
+			Timeout: shortTimeout, Do: k.do(resetType),
 		},
 	}
 }

@@ -38,15 +38,15 @@ const a, b, c = "zone1-101", "zone1-102", "zone2-103"
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// site is a shard whose primary is a, in term 1; c has a transaction of its own.
-type site struct {
-	*orchtest.Site
+// fixture is a shard in term 1 whose primary is a. Tablet c has an errant transaction.
+type fixture struct {
+	*orchtest.Fixture
 	deps rejoin.Deps
 }
 
-func open(t *testing.T) *site {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	s := &site{Site: orchtest.Open(t, a, b, c)}
+	s := &fixture{Fixture: orchtest.NewFixture(t, a, b, c)}
 	s.Do(c, (*orchtest.Server).Write)
 	s.deps = rejoin.Deps{Topo: s.Topo, Agents: s.Agents, Name: "test", Release: version.Version}
 	return s
@@ -59,27 +59,27 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func (s *site) typeOf(t *testing.T, alias string) topov1.TabletType {
+func (s *fixture) typeOf(t *testing.T, alias string) topov1.TabletType {
 	t.Helper()
 	rec, _, err := s.Topo.TabletByAlias(t.Context(), alias)
 	must(t, err)
 	return rec.GetType()
 }
 
-// state describes all that is changed: what is saved stays, so it is no part of it.
-func (s *site) state(t *testing.T) string {
+// state formats everything that the workflow changes, except saved files, which a rollback keeps.
+func (s *fixture) state(t *testing.T) string {
 	t.Helper()
 	var out []string
 	for _, alias := range []string{a, b, c} {
-		v := s.Look(alias)
+		v := s.Inspect(alias)
 		lines := strings.Split(v.Applied, ",")
 		slices.Sort(lines)
-		out = append(out, fmt.Sprintf("%s %s follows %s receiving %v at %v", alias, s.typeOf(t, alias), v.Source, v.Receiver, lines))
+		out = append(out, fmt.Sprintf("%s %s source %s receiving %v at %v", alias, s.typeOf(t, alias), v.Source, v.Receiver, lines))
 	}
 	return strings.Join(out, "\n")
 }
 
-// request asks for one of the kinds, as the orchestrator or a person does.
+// request builds a workflow request. An empty cause simulates an operator's request.
 func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.RecoverySpec)) run.Request {
 	spec := &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: proto.String(c)}
 	if cause != "" {
@@ -88,11 +88,10 @@ func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.Reco
 	if edit != nil {
 		edit(spec)
 	}
-	return run.Request{ID: "shop.x", Kind: string(kind), Spec: spec, Claims: ledger.Claims(kind, "shop", "0", c), By: "test"}
+	return run.Request{ID: "shop.x", Kind: string(kind), Spec: spec, Claims: ledger.RecoveryClaims(kind, "shop", "0", c), By: "test"}
 }
 
-// TestKilledAnywhere lets control nodes die at each point, steps fail and people cancel: the tablet is on its copy in the end, or as it
-// was before.
+// TestKilledAnywhere injects control node crashes, step failures and cancellations at each failpoint. The tablet must end up either cloned or unchanged.
 func TestKilledAnywhere(t *testing.T) {
 	for _, tt := range []struct {
 		kind  analysis.Recovery
@@ -101,7 +100,7 @@ func TestKilledAnywhere(t *testing.T) {
 	}{{analysis.Rejoin, analysis.ErrantTransactions, 1}, {analysis.Copy, "", 5}} {
 		t.Run(string(tt.kind), func(t *testing.T) {
 			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3}, func(t *testing.T) workflowtest.Trial {
-				s := open(t)
+				s := newFixture(t)
 				req := request(tt.kind, tt.cause, nil)
 				return workflowtest.Trial{
 					Topo: s.Topo, State: s.state,
@@ -125,15 +124,15 @@ func TestKilledAnywhere(t *testing.T) {
 }
 
 // perform runs a request to its end.
-func (s *site) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
+func (s *fixture) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
 	t.Helper()
 	return s.performWith(t, req, nil)
 }
 
-// performWith is perform with something to happen at the points of the steps.
-func (s *site) performWith(t *testing.T, req run.Request, seam run.Seam) *workflowv1.Workflow {
+// performWith is like perform, with a failpoint callback.
+func (s *fixture) performWith(t *testing.T, req run.Request, failpoint run.Failpoint) *workflowv1.Workflow {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: rejoin.Kinds(s.deps), LookEvery: 10 * time.Millisecond, Seam: seam, Log: quiet})
+	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: rejoin.Kinds(s.deps), PollInterval: 10 * time.Millisecond, Failpoint: failpoint, Log: quiet})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -143,7 +142,7 @@ func (s *site) performWith(t *testing.T, req run.Request, seam run.Seam) *workfl
 	must(t, err)
 	limited, stop := context.WithTimeout(ctx, 30*time.Second)
 	defer stop()
-	w, err := r.Journal().Follow(limited, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err := r.Journal().Follow(limited, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	must(t, err)
 	return w
 }
@@ -159,72 +158,72 @@ func TestOutcomes(t *testing.T) {
 		kind    analysis.Recovery
 		cause   analysis.Code
 		edit    func(*orchv1.RecoverySpec)
-		prepare func(t *testing.T, s *site)
+		prepare func(t *testing.T, s *fixture)
 		want    workflowv1.State
-		// copied says that c runs on a copy in the end, saved that its own transaction is in a file; says is in the error.
+		// copied means that c ends up cloned, and saved that its errant transaction is in a file. wantText must appear in the error.
 		copied, saved bool
-		says          string
+		wantText      string
 	}{
-		"errant transactions":   {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, want: done, copied: true, saved: true},
-		"a person wants a copy": {kind: analysis.Copy, want: done, copied: true, saved: true},
-		"of the primary":        {kind: analysis.Copy, edit: from(a), want: done, copied: true, saved: true},
-		"of itself":             {kind: analysis.Copy, edit: from(c), want: failed, says: "no other tablet"},
-		"the finding is gone":   {kind: analysis.Copy, cause: analysis.ReplicaNeedsCopy, want: done},
-		"another term":          {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed, says: "in term 1 by now"},
-		"the primary":           {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed, says: "its data are the shard's"},
-		"what cannot be saved": {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, prepare: func(_ *testing.T, s *site) { s.Do(c, (*orchtest.Server).Purge) },
-			want: failed, says: "no longer have"},
-		"what cannot be saved, forced": {kind: analysis.Copy, edit: force, prepare: func(_ *testing.T, s *site) { s.Do(c, (*orchtest.Server).Purge) },
+		"errant transactions": {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, want: done, copied: true, saved: true},
+		"operator request":    {kind: analysis.Copy, want: done, copied: true, saved: true},
+		"from the primary":    {kind: analysis.Copy, edit: from(a), want: done, copied: true, saved: true},
+		"from itself":         {kind: analysis.Copy, edit: from(c), want: failed, wantText: "must be another tablet"},
+		"the finding is gone": {kind: analysis.Copy, cause: analysis.ReplicaNeedsCopy, want: done},
+		"another term":        {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed, wantText: "is now in term 1"},
+		"the primary":         {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed, wantText: "it is the primary of"},
+		"errant transactions purged": {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, prepare: func(_ *testing.T, s *fixture) { s.Do(c, (*orchtest.Server).Purge) },
+			want: failed, wantText: "no longer have"},
+		"errant transactions purged, forced": {kind: analysis.Copy, edit: force, prepare: func(_ *testing.T, s *fixture) { s.Do(c, (*orchtest.Server).Purge) },
 			want: done, copied: true},
-		"the primary is silent": {kind: analysis.Copy, prepare: func(_ *testing.T, s *site) { s.Do(a, (*orchtest.Server).Mute) }, want: failed, says: "nobody's data"},
-		"the replica is dead": {kind: analysis.Copy, prepare: func(_ *testing.T, s *site) {
-			s.deps.EvidenceTime = time.Millisecond
+		"the primary is silent": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) { s.Do(a, (*orchtest.Server).Mute) }, want: failed, wantText: "no donor is available"},
+		"the replica is dead": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
+			s.deps.EvidenceTimeout = time.Millisecond
 			s.Do(b, (*orchtest.Server).Kill)
-		}, want: failed, says: "no other replica"},
-		"nobody else acknowledges, and commits wait": {kind: analysis.Copy, prepare: func(t *testing.T, s *site) {
-			s.Do(a, func(m *orchtest.Server) { m.Wait(true) })
+		}, want: failed, wantText: "no other semi-sync replica"},
+		"last acker with semi-sync on": {kind: analysis.Copy, prepare: func(t *testing.T, s *fixture) {
+			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
 			s.restore(t, b)
-		}, want: failed, says: "no other replica"},
-		"nobody else acknowledges, and commits do not wait": {kind: analysis.Copy, prepare: func(t *testing.T, s *site) {
-			s.Do(a, func(m *orchtest.Server) { m.Wait(false) })
+		}, want: failed, wantText: "no other semi-sync replica"},
+		"last acker with semi-sync off": {kind: analysis.Copy, prepare: func(t *testing.T, s *fixture) {
+			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(false) })
 			s.restore(t, b)
 		}, want: done, copied: true, saved: true},
-		"the primary is fenced": {kind: analysis.Copy, prepare: func(_ *testing.T, s *site) {
-			s.deps.EvidenceTime = time.Millisecond
+		"the primary is fenced": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
+			s.deps.EvidenceTimeout = time.Millisecond
 			s.Do(a, (*orchtest.Server).Fence)
-		}, want: failed, saved: true, says: "reigns in the shard's term"},
-		"the agent is older": {kind: analysis.Copy, prepare: func(_ *testing.T, s *site) {
+		}, want: failed, saved: true, wantText: "is writable in the shard's current term"},
+		"the agent is older": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
 			s.Do(c, func(m *orchtest.Server) { m.Fail("Clone", fmt.Errorf("no such call")) })
-		}, want: failed, saved: true, says: "no such call"},
+		}, want: failed, saved: true, wantText: "no such call"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
+			s := newFixture(t)
 			if tt.prepare != nil {
 				tt.prepare(t, s)
 			}
 			w := s.perform(t, request(tt.kind, tt.cause, tt.edit))
 			text := w.GetOperation().GetError()
-			if w.GetState() != tt.want || !strings.Contains(text, tt.says) {
-				t.Fatalf("it is %s: %s", workflow.StateWord(w.GetState()), text)
+			if w.GetState() != tt.want || !strings.Contains(text, tt.wantText) {
+				t.Fatalf("state %s: %s", workflow.StateName(w.GetState()), text)
 			}
-			if copied := !strings.Contains(s.Look(c).Applied, own[:36]); copied != tt.copied {
-				t.Errorf("on a copy: %v, at %s", copied, s.Look(c).Applied)
+			if copied := !strings.Contains(s.Inspect(c).Applied, own[:36]); copied != tt.copied {
+				t.Errorf("cloned: %v, at %s", copied, s.Inspect(c).Applied)
 			}
 			if saved := slices.Contains(s.Saved(c), own); saved != tt.saved && tt.want == done {
 				t.Errorf("saved: %v", s.Saved(c))
 			}
 			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("the type is %s in the end", typ)
+				t.Errorf("final type = %s", typ)
 			}
 			if path, _ := workflow.Facts(w.GetFacts()).Text("extra_file"); (path == "/file") != tt.saved {
-				t.Errorf("the journal says that the file is %q", path)
+				t.Errorf("file in the journal = %q", path)
 			}
 		})
 	}
 }
 
-// restore takes another replica out of service, as its copy does.
-func (s *site) restore(t *testing.T, alias string) {
+// restore takes another replica out of service, as cloning it would.
+func (s *fixture) restore(t *testing.T, alias string) {
 	t.Helper()
 	must(t, s.Topo.UpdateTablet(t.Context(), alias, func(rec *topov1.Tablet) error {
 		rec.Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
@@ -232,16 +231,15 @@ func (s *site) restore(t *testing.T, alias string) {
 	}))
 }
 
-// TestSparedToTheLast: of two replicas that are to be copied at the same time the second one stays in service, whichever policy the primary
-// goes by.
-func TestSparedToTheLast(t *testing.T) {
-	for _, policy := range []topov1.Durability{topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC} {
-		t.Run(policy.String(), func(t *testing.T) {
-			s := open(t)
-			s.Do(a, func(m *orchtest.Server) { m.Wait(true) })
+// TestLastAckerStaysInService checks that when two replicas are to be cloned at once, the second stays in service under either durability policy.
+func TestLastAckerStaysInService(t *testing.T) {
+	for _, durability := range []topov1.Durability{topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC} {
+		t.Run(durability.String(), func(t *testing.T) {
+			s := newFixture(t)
+			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
 			ks, rev, err := s.Topo.Keyspace(t.Context(), "shop")
 			must(t, err)
-			ks.Durability = &policy
+			ks.Durability = &durability
 			_, err = s.Topo.PutKeyspace(t.Context(), ks, rev)
 			must(t, err)
 			var once atomic.Bool
@@ -251,33 +249,32 @@ func TestSparedToTheLast(t *testing.T) {
 				}
 				return nil
 			})
-			if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(text, "no other replica") {
-				t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), text)
+			if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(text, "no other semi-sync replica") {
+				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), text)
 			}
 			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("the type is %s in the end", typ)
+				t.Errorf("final type = %s", typ)
 			}
 		})
 	}
 }
 
-// listener is agents, and hears whom somebody is about to ask.
-type listener struct {
+// spyAgents calls onDial before it returns a client for a tablet.
+type spyAgents struct {
 	survey.Agents
-	asks func(alias string)
+	onDial func(alias string)
 }
 
-func (l listener) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
-	l.asks(t.GetAlias())
+func (l spyAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
+	l.onDial(t.GetAlias())
 	return l.Agents.Agent(t)
 }
 
-// TestInstallationWaits: when the copy is ready the other replica is silent, until the primary is asked, whose turn comes after it. The
-// copy is put in place all the same, and at the first attempt.
+// TestInstallationWaits makes the other replica miss one poll when the clone is ready. The install step must still succeed on its first attempt.
 func TestInstallationWaits(t *testing.T) {
-	s := open(t)
+	s := newFixture(t)
 	var silent atomic.Bool
-	s.deps.Agents = listener{s.Agents, func(alias string) {
+	s.deps.Agents = spyAgents{s.Agents, func(alias string) {
 		if alias == a && silent.CompareAndSwap(true, false) {
 			s.Do(b, (*orchtest.Server).Unmute)
 		}
@@ -291,15 +288,15 @@ func TestInstallationWaits(t *testing.T) {
 		return nil
 	})
 	if w.GetState() != workflowv1.State_STATE_DONE {
-		t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 	}
 	if n := attempts.Load(); n != 1 || silent.Load() {
 		t.Errorf("%d attempts to install the copy, the other replica is silent: %v", n, silent.Load())
 	}
 }
 
-// TestDeletedMeanwhile: a tablet whose record is deleted in the middle leaves no workflow behind that goes on for ever.
-func TestDeletedMeanwhile(t *testing.T) {
+// TestTabletDeletedDuringClone checks that the workflow terminates if the tablet record is deleted while it runs.
+func TestTabletDeletedDuringClone(t *testing.T) {
 	for step, want := range map[string]workflowv1.State{
 		"set type restore":         workflowv1.State_STATE_FAILED,
 		"copy":                     workflowv1.State_STATE_FAILED,
@@ -307,7 +304,7 @@ func TestDeletedMeanwhile(t *testing.T) {
 		"reset type":               workflowv1.State_STATE_DONE,
 	} {
 		t.Run(step, func(t *testing.T) {
-			s := open(t)
+			s := newFixture(t)
 			var deleted atomic.Bool
 			w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
 				if p.At == run.BeforeDo && p.Step == step && !p.Back && deleted.CompareAndSwap(false, true) {
@@ -318,19 +315,19 @@ func TestDeletedMeanwhile(t *testing.T) {
 				return nil
 			})
 			if w.GetState() != want {
-				t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 			}
 		})
 	}
 }
 
-// client is an agent's, whose status is told as a test wants it.
-type client struct {
+// editingClient is an agent client that passes each status through edit.
+type editingClient struct {
 	tabletv1connect.TabletServiceClient
 	edit func(*tabletv1.FullStatus)
 }
 
-func (c client) GetFullStatus(ctx context.Context, req *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (c editingClient) GetFullStatus(ctx context.Context, req *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	resp, err := c.TabletServiceClient.GetFullStatus(ctx, req)
 	if err == nil {
 		c.edit(resp.Msg.GetStatus())
@@ -338,68 +335,68 @@ func (c client) GetFullStatus(ctx context.Context, req *connect.Request[tabletv1
 	return resp, err
 }
 
-// teller is agents of which that of c has a test's word in its status.
-type teller struct {
+// editingAgents returns an editingClient for tablet c.
+type editingAgents struct {
 	survey.Agents
 	edit func(*tabletv1.FullStatus)
 }
 
-func (l teller) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
+func (l editingAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	if t.GetAlias() != c {
 		return l.Agents.Agent(t)
 	}
-	return client{l.Agents.Agent(t), l.edit}
+	return editingClient{l.Agents.Agent(t), l.edit}
 }
 
-// TestStranded: a tablet that runs on its copy is waited for until it replicates, or it is certain that it never will. Then its claim is free for another copy.
-func TestStranded(t *testing.T) {
+// TestStopsWaitingForStuckReplica checks that the workflow waits until the cloned tablet replicates or definitely cannot. It then releases its claim for another clone.
+func TestStopsWaitingForStuckReplica(t *testing.T) {
 	for name, tt := range map[string]struct {
-		trouble func(*tabletv1.ReplicationStatus)
-		says    string
+		fault    func(*tabletv1.ReplicationStatus)
+		wantText string
 	}{
-		"the primary lacks what it needs": {func(r *tabletv1.ReplicationStatus) {
+		"binlogs purged on the primary": {func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236), proto.String("the source purged required binary logs")
 		}, "replica_needs_copy"},
-		"the primary does not answer it": {func(r *tabletv1.ReplicationStatus) {
+		"primary unreachable from the replica": {func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String("no route")
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
-			s.deps.StrandedTime = 100 * time.Millisecond
-			var looks atomic.Int32
-			s.deps.Agents = teller{s.Agents, func(st *tabletv1.FullStatus) {
-				if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE || tt.says == "" && looks.Add(1) > 8 {
+			s := newFixture(t)
+			s.deps.StuckTimeout = 100 * time.Millisecond
+			var polls atomic.Int32
+			s.deps.Agents = editingAgents{s.Agents, func(st *tabletv1.FullStatus) {
+				if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE || tt.wantText == "" && polls.Add(1) > 8 {
 					return
 				}
 				st.Clone.Phase = tabletv1.ClonePhase_CLONE_PHASE_JOINING.Enum()
-				tt.trouble(st.GetReplication())
+				tt.fault(st.GetReplication())
 			}}
 			w := s.perform(t, request(analysis.Copy, "", nil))
 			if w.GetState() != workflowv1.State_STATE_DONE || s.typeOf(t, c) != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("it is %s, and the tablet %s: %s", workflow.StateWord(w.GetState()), s.typeOf(t, c), w.GetOperation().GetError())
+				t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c), w.GetOperation().GetError())
 			}
-			said := ""
+			details := ""
 			for _, step := range w.GetOperation().GetSteps() {
 				for _, p := range step.GetParts() {
 					if step.GetName() == "wait until it replicates" {
-						said += p.GetDetail()
+						details += p.GetDetail()
 					}
 				}
 			}
-			if !strings.Contains(said, tt.says) || (said == "") != (tt.says == "") {
-				t.Errorf("it says %q", said)
+			if !strings.Contains(details, tt.wantText) || (details == "") != (tt.wantText == "") {
+				t.Errorf("step details = %q", details)
 			}
 		})
 	}
 }
 
-// TestPrimaryChanges: a copy outlives a change of primary, before it is put in place and after.
+// TestPrimaryChanges checks that a clone survives a reparent, both before and after it is installed.
 func TestPrimaryChanges(t *testing.T) {
 	for _, step := range []string{"save extra transactions", "copy", "install the copy", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, late), func(t *testing.T) {
-				s := open(t)
+				s := newFixture(t)
 				var changed atomic.Bool
 				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
 					if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at || p.Step != step || !changed.CompareAndSwap(false, true) {
@@ -413,14 +410,14 @@ func TestPrimaryChanges(t *testing.T) {
 					if err != nil {
 						t.Error(err)
 					}
-					s.Reign(b, 2)
+					s.SetPrimary(b, 2)
 					if late {
 						return errors.New("the node has died")
 					}
 					return nil
 				})
 				if w.GetState() != workflowv1.State_STATE_DONE {
-					t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 				}
 			})
 		}

@@ -24,192 +24,192 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Facts of the journal.
+// Names of workflow facts in the journal.
 const (
-	// factNeedless says that there is nothing to do any more.
-	factNeedless = "needless"
-	// factType is the type that the tablet had, factDonor who was copied last.
+	// factUnneeded is set if the finding has cleared, so that the remaining steps are skipped.
+	factUnneeded = "needless"
+	// factType is the tablet's original type. factDonor is the most recent donor.
 	factType  = "type_before"
 	factDonor = "donor"
-	// factFile, factExtra and factRows describe what was saved: where, which transactions, how many rows of which tables.
-	factFile  = "extra_file"
-	factExtra = "extra_transactions"
-	factRows  = "extra_rows"
+	// factFile, factErrant and factRows describe the saved transactions: the file path, the GTIDs, and the row counts per table.
+	factFile   = "extra_file"
+	factErrant = "extra_transactions"
+	factRows   = "extra_rows"
 )
 
-// attempt is one performance of a step.
+// attempt is one execution of a step.
 type attempt struct {
 	kind
-	work *run.Work
-	spec *orchv1.RecoverySpec
-	seen *survey.Shard
+	work  *run.Work
+	spec  *orchv1.RecoverySpec
+	shard *survey.Shard
 }
 
-// do makes a step's code of a function. What is found needless is not done.
+// do adapts fn to a step function that is skipped if the workflow is no longer needed.
 func (k kind) do(fn func(context.Context, *attempt) error) func(context.Context, *run.Work) error {
 	return func(ctx context.Context, w *run.Work) error {
 		a := &attempt{kind: k, work: w, spec: new(orchv1.RecoverySpec)}
 		if err := w.Spec(a.spec); err != nil {
 			return err
 		}
-		if needless, _ := w.Facts().Flag(factNeedless); needless {
+		if unneeded, _ := w.Facts().Flag(factUnneeded); unneeded {
 			return nil
 		}
 		return fn(ctx, a)
 	}
 }
 
-func (a *attempt) alias() string                   { return a.spec.GetTablet() }
-func (a *attempt) status() *tabletv1.FullStatus    { return a.seen.Tablets[a.alias()].Status }
-func (a *attempt) primary() string                 { return a.seen.Record.GetPrimary() }
-func (a *attempt) path() string                    { return a.spec.GetKeyspace() + "/" + a.spec.GetShard() }
-func (a *attempt) copied() *tabletv1.CloneStatus   { return mine(a.status(), a.work.ID()) }
-func (a *attempt) deny(why string, b ...any) error { return run.NeverHeals(fmt.Errorf(why, b...)) }
+func (a *attempt) alias() string                         { return a.spec.GetTablet() }
+func (a *attempt) status() *tabletv1.FullStatus          { return a.shard.Tablets[a.alias()].Status }
+func (a *attempt) primary() string                       { return a.shard.Record.GetPrimary() }
+func (a *attempt) path() string                          { return a.spec.GetKeyspace() + "/" + a.spec.GetShard() }
+func (a *attempt) clone() *tabletv1.CloneStatus          { return cloneWithID(a.status(), a.work.ID()) }
+func (a *attempt) permanentf(why string, b ...any) error { return run.Permanent(fmt.Errorf(why, b...)) }
 
-// mine is a status' copy if it is this workflow's, else nil.
-func mine(st *tabletv1.FullStatus, id string) *tabletv1.CloneStatus {
+// cloneWithID returns the clone status in st if it has the given workflow ID, and nil otherwise.
+func cloneWithID(st *tabletv1.FullStatus, id string) *tabletv1.CloneStatus {
 	if st.GetClone().GetId() != id {
 		return nil
 	}
 	return st.GetClone()
 }
 
-// placed says that this workflow's copy has taken, or is taking, the place of the server's data: from there on it only goes forward.
-func (a *attempt) placed() bool {
-	switch a.copied().GetPhase() {
+// installStarted reports whether this workflow's clone is replacing or has replaced the server's data. From then on the workflow cannot roll back.
+func (a *attempt) installStarted() bool {
+	switch a.clone().GetPhase() {
 	case tabletv1.ClonePhase_CLONE_PHASE_INSTALLING, tabletv1.ClonePhase_CLONE_PHASE_JOINING, tabletv1.ClonePhase_CLONE_PHASE_DONE:
 		return true
 	}
 	return false
 }
 
-// look reads the shard anew. The tablet's own reign ends it for good; another change of primary does not, since a copy may take hours.
-func (a *attempt) look(ctx context.Context) error {
-	seen, err := survey.Surveyor{Topo: a.deps.Topo, Agents: a.deps.Agents}.Look(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+// refresh rereads the shard. It fails permanently if the tablet has become primary. Other reparents are tolerated, because a clone may take hours.
+func (a *attempt) refresh(ctx context.Context) error {
+	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return err
 	}
-	a.seen = seen
-	if _, ok := seen.Tablets[a.alias()]; !ok {
-		return a.deny("%s has no tablet %s any more", a.path(), a.alias())
+	a.shard = shard
+	if _, ok := shard.Tablets[a.alias()]; !ok {
+		return a.permanentf("%s no longer has tablet %s", a.path(), a.alias())
 	}
-	if a.primary() == a.alias() && !a.placed() {
-		return a.deny("%s is the primary of %s: its data are the shard's", a.alias(), a.path())
+	if a.primary() == a.alias() && !a.installStarted() {
+		return a.permanentf("cannot replace the data of %s: it is the primary of %s", a.alias(), a.path())
 	}
 	return nil
 }
 
-// check finds out whether the finding is still there, unless a person asked, and whether somebody's data can be copied.
+// check verifies that a donor is available and, unless an operator requested the workflow, that the finding still holds.
 func check(ctx context.Context, a *attempt) error {
-	if err := a.look(ctx); err != nil {
+	if err := a.refresh(ctx); err != nil {
 		return err
 	}
-	if now := a.seen.Record.GetTerm(); now != a.spec.GetTerm() {
-		return a.deny("it was decided in term %d of %s, which is in term %d by now", a.spec.GetTerm(), a.path(), now)
+	if now := a.shard.Record.GetTerm(); now != a.spec.GetTerm() {
+		return a.permanentf("the recovery was planned in term %d, but %s is now in term %d", a.spec.GetTerm(), a.path(), now)
 	}
 	if a.spec.GetCause() != "" {
 		all := a.findings()
 		i := slices.IndexFunc(all, func(f analysis.Finding) bool { return f.Code == analysis.Code(a.spec.GetCause()) })
 		if i < 0 {
-			a.work.Note(a.alias(), "nothing is to be done any more")
-			return a.work.Set(factNeedless, workflow.Flag(true))
+			a.work.Note(a.alias(), "the finding has cleared; nothing to do")
+			return a.work.Set(factUnneeded, workflow.Flag(true))
 		}
 		f := all[i]
-		if f.Verdict != analysis.Repair {
-			return fmt.Errorf("%s: %s: %s", f.Code, f.Verdict, f.Why)
+		if f.Status != analysis.Repair {
+			return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 		}
-		a.work.Note(a.alias(), fmt.Sprintf("%s: %s", f.Code, f.Says))
+		a.work.Note(a.alias(), fmt.Sprintf("%s: %s", f.Code, f.Description))
 	}
-	if !a.spec.GetForce() && !a.placed() {
-		if err := recovery.Spared(a.seen.Shard, a.alias()); err != nil {
+	if !a.spec.GetForce() && !a.installStarted() {
+		if err := recovery.CheckOutOfService(a.shard.Shard, a.alias()); err != nil {
 			return err
 		}
 	}
-	donor, err := recovery.Donor(a.seen.Shard, a.alias(), a.spec.GetSource())
+	donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
 	if err != nil {
 		return err
 	}
-	a.work.Note(donor, "its data can be copied")
+	a.work.Note(donor, "available as a donor")
 	return nil
 }
 
-// findings are those about the tablet.
+// findings analyzes the shard and returns the findings for the tablet.
 func (a *attempt) findings() []analysis.Finding {
 	now := time.Now()
 	reports, records := map[string]evidence.Observation{}, map[string]*topov1.Tablet{}
-	for alias, t := range a.seen.Tablets {
+	for alias, t := range a.shard.Tablets {
 		reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: now, Unreachable: t.Unreachable, Since: now, TriedAt: now}
 		records[alias] = t.Record
 	}
-	world := evidence.Build(evidence.Input{
-		Observer: a.deps.Name, Release: a.deps.Release, Keyspace: a.seen.Keyspace, Shard: a.seen.Record,
+	snapshot := evidence.Build(evidence.Input{
+		Observer: a.deps.Name, Release: a.deps.Release, Keyspace: a.shard.Keyspace, Shard: a.shard.Record,
 		Tablets: slices.Collect(maps.Values(records)), RecordsAt: now, Reports: reports,
 	}, now)
-	return slices.DeleteFunc(analysis.Analyse(world), func(f analysis.Finding) bool { return f.Tablet != a.alias() })
+	return slices.DeleteFunc(analysis.Analyze(snapshot), func(f analysis.Finding) bool { return f.Tablet != a.alias() })
 }
 
-// save writes what only this server has to a file on its machine.
+// save writes the tablet's errant transactions to a file on its host.
 func save(ctx context.Context, a *attempt) error {
-	if err := a.look(ctx); err != nil {
+	if err := a.refresh(ctx); err != nil {
 		return err
 	}
 	var resp *connect.Response[tabletv1.SaveExtraResponse]
-	err := a.work.Act(ctx, a.alias(), "save the transactions that the primary lacks to a file", func(ctx context.Context) (err error) {
-		resp, err = a.seen.Agent(a.alias()).SaveExtra(ctx, connect.NewRequest(&tabletv1.SaveExtraRequest{Term: a.seen.Record.Term}))
+	err := a.work.Act(ctx, a.alias(), "save errant transactions to a file", func(ctx context.Context) (err error) {
+		resp, err = a.shard.Agent(a.alias()).SaveExtra(ctx, connect.NewRequest(&tabletv1.SaveExtraRequest{Term: a.shard.Record.Term}))
 		return err
 	})
 	switch {
 	case err != nil && a.spec.GetForce():
-		a.work.Note(a.alias(), "forced: what only this server has is given up, and nobody knows what it is")
+		a.work.Note(a.alias(), "forced: errant transactions could not be determined and will be discarded")
 		return nil
 	case err != nil, a.work.Dry():
 		return err
 	}
 	if unsaved := resp.Msg.GetUnsaved(); unsaved != "" {
 		if !a.spec.GetForce() {
-			return a.deny("the binary logs of %s no longer have the transactions %s: look what they changed, then force it", a.alias(), unsaved)
+			return a.permanentf("cannot save errant transactions: the binlogs of %s no longer have %s; review their effects, then use --force to discard them", a.alias(), unsaved)
 		}
-		a.work.Note(a.alias(), "forced: these transactions are given up, and in no file: "+unsaved)
+		a.work.Note(a.alias(), "forced: discarding these transactions without saving them: "+unsaved)
 	}
 	f := resp.Msg.GetFile()
 	if f == nil {
-		a.work.Note(a.alias(), "the server has nothing that the primary lacks")
+		a.work.Note(a.alias(), "the server has no errant transactions")
 		return nil
 	}
 	rows := make([]string, 0, len(f.GetTables()))
 	for _, t := range f.GetTables() {
 		rows = append(rows, fmt.Sprintf("%s: %d inserted, %d updated, %d deleted", t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
 	}
-	a.work.Note(a.alias(), fmt.Sprintf("%d transactions are in %s", f.GetTransactions(), f.GetName()))
+	a.work.Note(a.alias(), fmt.Sprintf("saved %d transactions to %s", f.GetTransactions(), f.GetName()))
 	return errors.Join(
-		a.work.Set(factFile, workflow.Text(f.GetPath())), a.work.Set(factExtra, workflow.Text(clip(f.GetGtids()))),
+		a.work.Set(factFile, workflow.Text(f.GetPath())), a.work.Set(factErrant, workflow.Text(clip(f.GetGtids()))),
 		a.work.Set(factRows, workflow.Texts(rows[:min(len(rows), maxRows)])),
 	)
 }
 
-// Limits of what is kept in the journal of what was saved; the file has all.
+// Limits on the summary of saved transactions in the journal. The file is always complete.
 const (
-	maxNames = 4 << 10
-	maxRows  = 100
+	maxGTIDBytes = 4 << 10
+	maxRows      = 100
 )
 
 func clip(text string) string {
-	if len(text) > maxNames {
-		return text[:maxNames] + "..."
+	if len(text) > maxGTIDBytes {
+		return text[:maxGTIDBytes] + "..."
 	}
 	return text
 }
 
-// keepFile takes nothing back: what was saved stays.
+// keepFile is the rollback of save. It leaves the file in place.
 func keepFile(context.Context, *attempt) error { return nil }
 
-// setRestore takes the tablet out of service. What its type was is written down first.
+// setRestore records the tablet's type in the journal and then takes the tablet out of service.
 func setRestore(ctx context.Context, a *attempt) error {
-	if err := a.look(ctx); err != nil {
+	if err := a.refresh(ctx); err != nil {
 		return err
 	}
 	if _, known := a.work.Facts().Number(factType); !known {
-		typ := a.seen.Tablets[a.alias()].Record.GetType()
+		typ := a.shard.Tablets[a.alias()].Record.GetType()
 		if typ == topov1.TabletType_TABLET_TYPE_PRIMARY || typ == topov1.TabletType_TABLET_TYPE_UNSPECIFIED {
 			typ = topov1.TabletType_TABLET_TYPE_REPLICA // it was the primary of an earlier term
 		}
@@ -221,12 +221,11 @@ func setRestore(ctx context.Context, a *attempt) error {
 		}
 	}
 	const restore = topov1.TabletType_TABLET_TYPE_RESTORE
-	return a.work.Act(ctx, a.alias(), "its type becomes "+recovery.TypeName(restore), a.retire)
+	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(restore), a.takeOutOfService)
 }
 
-// retire gives the tablet the type restore if it can still be spared: another may have been taken out of service since that was looked at.
-// Under the shard's lock no two are at once.
-func (a *attempt) retire(ctx context.Context) error {
+// takeOutOfService sets the tablet type to RESTORE. It first rechecks that the shard can spare the tablet, because another one may have left service since the precheck. The shard lock serializes these changes.
+func (a *attempt) takeOutOfService(ctx context.Context) error {
 	lock, err := a.deps.Topo.Lock(ctx, topo.ShardLock(a.spec.GetKeyspace(), a.spec.GetShard()), a.deps.Name, lockTTL)
 	if err != nil {
 		return err
@@ -234,27 +233,26 @@ func (a *attempt) retire(ctx context.Context) error {
 	defer lock.Unlock()
 	ctx, done := lock.Context(ctx)
 	defer done()
-	now, err := survey.Surveyor{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	now, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return err
 	}
-	for alias, t := range now.Tablets { // what their agents have said a moment ago is good enough, and nobody waits for the lock meanwhile
-		t.Status = a.seen.Tablets[alias].Status
+	for alias, t := range now.Tablets { // reuse recent statuses instead of polling under the lock
+		t.Status = a.shard.Tablets[alias].Status
 		now.Tablets[alias] = t
 	}
 	switch {
 	case now.Record.GetPrimary() == a.alias():
-		return a.deny("%s is the primary of %s by now", a.alias(), a.path())
+		return a.permanentf("%s has become the primary of %s", a.alias(), a.path())
 	case !a.spec.GetForce():
-		if err := recovery.Spared(now.Shard, a.alias()); err != nil {
+		if err := recovery.CheckOutOfService(now.Shard, a.alias()); err != nil {
 			return err
 		}
 	}
 	return a.writeType(ctx, topov1.TabletType_TABLET_TYPE_RESTORE, lock.Cmp())
 }
 
-// resetType gives the tablet back the type that was written down. One that somebody else has set since stays, and a tablet that was
-// deleted has none.
+// resetType restores the recorded tablet type. It does nothing if the type has since been changed or the tablet was deleted.
 func resetType(ctx context.Context, a *attempt) error {
 	before, known := a.work.Facts().Number(factType)
 	if !known {
@@ -271,26 +269,26 @@ func resetType(ctx context.Context, a *attempt) error {
 }
 
 func (a *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
-	return a.work.Act(ctx, a.alias(), "its type becomes "+recovery.TypeName(typ), func(ctx context.Context) error { return a.writeType(ctx, typ) })
+	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(typ), func(ctx context.Context) error { return a.writeType(ctx, typ) })
 }
 
-func (a *attempt) writeType(ctx context.Context, typ topov1.TabletType, held ...topo.Cmp) error {
+func (a *attempt) writeType(ctx context.Context, typ topov1.TabletType, conds ...topo.Cmp) error {
 	rec, rev, err := a.deps.Topo.Tablet(ctx, a.spec.GetKeyspace(), a.spec.GetShard(), a.alias())
 	if err != nil || rec.GetType() == typ {
 		return err
 	}
 	rec.Type = &typ
-	_, err = a.deps.Topo.PutTablet(ctx, rec, rev, append(a.work.Fence(), held...)...)
+	_, err = a.deps.Topo.PutTablet(ctx, rec, rev, append(a.work.Fence(), conds...)...)
 	return err
 }
 
-// copyData has a copy made, and waits until it is complete. A copy that a node before began goes on.
+// copyData starts a clone and waits for it to complete. It resumes a clone that another control node started.
 func copyData(ctx context.Context, a *attempt) error {
-	if err := a.look(ctx); err != nil {
+	if err := a.refresh(ctx); err != nil {
 		return err
 	}
-	if c := a.copied(); c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
-		donor, err := recovery.Donor(a.seen.Shard, a.alias(), a.spec.GetSource())
+	if c := a.clone(); c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
+		donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
 		if err != nil {
 			return err
 		}
@@ -298,8 +296,8 @@ func copyData(ctx context.Context, a *attempt) error {
 			return err
 		}
 		id := a.work.ID()
-		err = a.work.Act(ctx, a.alias(), "copy the data of "+donor, func(ctx context.Context) error {
-			_, err := a.seen.Agent(a.alias()).Clone(ctx, connect.NewRequest(&tabletv1.CloneRequest{Term: a.seen.Record.Term, Id: &id, Donor: &donor}))
+		err = a.work.Act(ctx, a.alias(), "clone from "+donor, func(ctx context.Context) error {
+			_, err := a.shard.Agent(a.alias()).Clone(ctx, connect.NewRequest(&tabletv1.CloneRequest{Term: a.shard.Record.Term, Id: &id, Donor: &donor}))
 			return err
 		})
 		if err != nil {
@@ -309,10 +307,10 @@ func copyData(ctx context.Context, a *attempt) error {
 	if a.work.Dry() {
 		return nil
 	}
-	return a.until(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
+	return a.waitForClone(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
 		switch {
 		case c == nil:
-			return false, errors.New("the agent knows nothing of the copy any more")
+			return false, errors.New("the agent no longer reports the clone")
 		case c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED:
 			return false, errors.New(c.GetError())
 		}
@@ -320,22 +318,22 @@ func copyData(ctx context.Context, a *attempt) error {
 	})
 }
 
-// until looks at the tablet's copy until it is as wanted. An agent that does not answer is asked again.
-func (a *attempt) until(ctx context.Context, cond func(*tabletv1.CloneStatus) (bool, error)) error {
-	agent := a.seen.Agent(a.alias())
-	tick := time.NewTicker(lookEvery)
+// waitForClone polls the clone status until cond returns true or an error. Failed polls are retried.
+func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneStatus) (bool, error)) error {
+	agent := a.shard.Agent(a.alias())
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		asking, cancel := context.WithTimeout(ctx, survey.Patience)
-		resp, last := agent.GetFullStatus(asking, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		pollCtx, cancel := context.WithTimeout(ctx, survey.StatusTimeout)
+		resp, last := agent.GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		cancel()
 		if last == nil {
-			st := mine(resp.Msg.GetStatus(), a.work.ID())
+			st := cloneWithID(resp.Msg.GetStatus(), a.work.ID())
 			done, err := cond(st)
 			if done || err != nil {
 				return err
 			}
-			last = fmt.Errorf("the copy is %v, %d of about %d bytes are there: %s", st.GetPhase(), st.GetBytes(), st.GetTotalBytes(), st.GetError())
+			last = fmt.Errorf("the clone is in phase %v with %d of about %d bytes copied: %s", st.GetPhase(), st.GetBytes(), st.GetTotalBytes(), st.GetError())
 		}
 		select {
 		case <-ctx.Done():
@@ -345,182 +343,180 @@ func (a *attempt) until(ctx context.Context, cond func(*tabletv1.CloneStatus) (b
 	}
 }
 
-// abandon ends and removes the copy. An agent that cannot be asked does so by itself when another copy begins.
+// abandon cancels and removes the clone. An unreachable agent cleans up when the next clone starts.
 func abandon(ctx context.Context, a *attempt) error {
-	seen, err := survey.Surveyor{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
 	if err != nil {
 		return err
 	}
-	if _, ok := seen.Tablets[a.alias()]; !ok {
+	if _, ok := shard.Tablets[a.alias()]; !ok {
 		return nil
 	}
 	id := a.work.ID()
-	err = a.work.Act(ctx, a.alias(), "end the copy and remove it", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, survey.Patience)
+	err = a.work.Act(ctx, a.alias(), "cancel and remove the clone", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, survey.StatusTimeout)
 		defer cancel()
-		_, err := seen.Agent(a.alias()).AbandonClone(ctx, connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: &id}))
+		_, err := shard.Agent(a.alias()).AbandonClone(ctx, connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: &id}))
 		return err
 	})
 	switch connect.CodeOf(err) {
 	case connect.CodeUnavailable, connect.CodeDeadlineExceeded:
-		a.work.Note(a.alias(), "its agent does not answer: what there is of the copy stays until the next one begins")
+		a.work.Note(a.alias(), "the agent does not respond; the partial clone remains until the next one starts")
 		return nil
 	}
 	return err
 }
 
-// install lets the copy take the place of the server's data, once nothing is lost by that.
+// install replaces the server's data with the clone once no transaction would be lost.
 func install(ctx context.Context, a *attempt) error {
-	if err := a.expendable(ctx); err != nil {
+	if err := a.waitUntilDiscardable(ctx); err != nil {
 		return err
 	}
-	if a.seen.Record.GetTerm() != a.spec.GetTerm() && !a.placed() { // the primary of now may lack what the one before had
+	if a.shard.Record.GetTerm() != a.spec.GetTerm() && !a.installStarted() { // the new primary may lack transactions that the old one had
 		if err := save(ctx, a); err != nil {
 			return err
 		}
 	}
 	id, discard := a.work.ID(), a.spec.GetForce()
-	err := a.work.Act(ctx, a.alias(), "let the server run on the copy", func(ctx context.Context) error {
-		if a.placed() {
+	err := a.work.Act(ctx, a.alias(), "restart the server on the clone", func(ctx context.Context) error {
+		if a.installStarted() {
 			return nil
 		}
-		_, err := a.seen.Agent(a.alias()).InstallClone(ctx, connect.NewRequest(&tabletv1.InstallCloneRequest{Term: a.seen.Record.Term, Id: &id, DiscardExtra: &discard}))
+		_, err := a.shard.Agent(a.alias()).InstallClone(ctx, connect.NewRequest(&tabletv1.InstallCloneRequest{Term: a.shard.Record.Term, Id: &id, DiscardExtra: &discard}))
 		return err
 	})
 	if err != nil || a.work.Dry() {
 		return err
 	}
-	return a.until(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
+	return a.waitForClone(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
 		if c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
-			return false, a.deny("%s", c.GetError())
+			return false, a.permanentf("%s", c.GetError())
 		}
 		return c.GetPhase() >= tabletv1.ClonePhase_CLONE_PHASE_JOINING, nil
 	})
 }
 
-// expendable looks until the others say that the tablet's data may be given up, for as long as their servers may take to be restarted. A dry run
-// waits for nothing, and who forces it does without their word.
-func (a *attempt) expendable(ctx context.Context) error {
-	over := time.NewTimer(a.deps.EvidenceTime)
-	defer over.Stop()
-	tick := time.NewTicker(lookEvery)
+// waitUntilDiscardable polls until the other tablets confirm that this tablet's data can be discarded. It waits up to EvidenceTimeout in case they are restarting. A dry run does not wait, and force skips the check.
+func (a *attempt) waitUntilDiscardable(ctx context.Context) error {
+	timeout := time.NewTimer(a.deps.EvidenceTimeout)
+	defer timeout.Stop()
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		if err := a.look(ctx); err != nil || a.spec.GetForce() || a.placed() {
+		if err := a.refresh(ctx); err != nil || a.spec.GetForce() || a.installStarted() {
 			return err
 		}
-		err := recovery.Expendable(a.seen.Shard, a.alias())
+		err := recovery.CheckDiscardData(a.shard.Shard, a.alias())
 		if err == nil || a.work.Dry() {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return errors.Join(ctx.Err(), err)
-		case <-over.C:
+		case <-timeout.C:
 			return err
 		case <-tick.C:
 		}
 	}
 }
 
-// installed says whether the copy has taken, or is taking, the place of the server's data.
+// installed reports whether the clone has replaced the server's data.
 func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 	a := &attempt{kind: k, work: w, spec: new(orchv1.RecoverySpec)}
 	if w.Spec(a.spec) != nil {
 		return fact.Unknown
 	}
-	if needless, _ := w.Facts().Flag(factNeedless); needless {
+	if unneeded, _ := w.Facts().Flag(factUnneeded); unneeded {
 		return fact.True
 	}
-	seen, err := survey.Surveyor{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := survey.Refresher{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return fact.Unknown
 	}
-	if _, ok := seen.Tablets[a.alias()]; !ok {
+	if _, ok := shard.Tablets[a.alias()]; !ok {
 		return fact.False
 	}
-	a.seen = seen
-	seen.AskAtOnce(ctx, survey.Patience)
+	a.shard = shard
+	shard.PollConcurrently(ctx, survey.StatusTimeout)
 	if a.status() == nil {
 		return fact.Unknown
 	}
-	switch a.copied().GetPhase() {
+	switch a.clone().GetPhase() {
 	case tabletv1.ClonePhase_CLONE_PHASE_INSTALLING:
-		return fact.Unknown // it may still get its old data back
+		return fact.Unknown // the agent may still restore the old data
 	case tabletv1.ClonePhase_CLONE_PHASE_JOINING, tabletv1.ClonePhase_CLONE_PHASE_DONE:
 		return fact.True
 	}
 	return fact.False
 }
 
-// join waits until the tablet replicates on its copy, whoever is the primary by now. Where it certainly cannot, nothing that this workflow may do
-// helps: it ends, so that another copy can be begun.
+// join waits until the cloned tablet replicates from the current primary. If the tablet definitely cannot, this workflow cannot fix that, so it ends and allows another clone to start.
 func join(ctx context.Context, a *attempt) error {
-	seen, err := survey.Surveyor{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
 	if err != nil {
 		return err
 	}
-	if _, ok := seen.Tablets[a.alias()]; !ok || a.work.Dry() {
+	if _, ok := shard.Tablets[a.alias()]; !ok || a.work.Dry() {
 		return nil
 	}
-	a.seen = seen
-	var since, looked time.Time // since when it cannot follow, and when that was last looked at
-	return a.until(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
-		if c == nil { // it was set up anew since, or its agent is of a release that reports no copies
-			a.work.Note(a.alias(), "nobody waits any longer until it replicates: its agent does not report this copy")
+	a.shard = shard
+	var since, checkedAt time.Time // when it became stuck, and the last check
+	return a.waitForClone(ctx, func(c *tabletv1.CloneStatus) (bool, error) {
+		if c == nil { // rebuilt since, or its agent does not report clones
+			a.work.Note(a.alias(), "stopped waiting for replication: the agent does not report this clone")
 			return true, nil
 		}
 		if c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_DONE {
 			return true, nil
 		}
-		if time.Since(looked) < a.deps.StrandedTime/looksStranded {
+		if time.Since(checkedAt) < a.deps.StuckTimeout/stuckChecks {
 			return false, nil
 		}
-		looked = time.Now()
-		why := a.stranded(ctx)
+		checkedAt = time.Now()
+		why := a.stuckReason(ctx)
 		switch {
 		case why == "":
 			since = time.Time{}
 		case since.IsZero():
-			since = looked
-		case looked.Sub(since) >= a.deps.StrandedTime:
-			a.work.Note(a.alias(), "nobody waits any longer until it replicates: "+why)
+			since = checkedAt
+		case checkedAt.Sub(since) >= a.deps.StuckTimeout:
+			a.work.Note(a.alias(), "stopped waiting for replication: "+why)
 			return true, nil
 		}
 		return false, nil
 	})
 }
 
-// stranded says why a tablet that runs on its copy will not follow a primary; "" if it may, or nobody can tell.
-func (a *attempt) stranded(ctx context.Context) string {
-	seen, err := survey.Surveyor{Topo: a.deps.Topo, Agents: a.deps.Agents}.Look(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+// stuckReason returns why the cloned tablet will never replicate from the primary. It returns "" if it still might or if that is unknown.
+func (a *attempt) stuckReason(ctx context.Context) string {
+	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return ""
 	}
-	t, ok := seen.Tablets[a.alias()]
+	t, ok := shard.Tablets[a.alias()]
 	switch {
 	case !ok:
-		return "it is not in the shard any more"
-	case seen.Record.GetPrimary() == a.alias():
-		return "it is the primary itself"
+		return "the tablet is no longer in the shard"
+	case shard.Record.GetPrimary() == a.alias():
+		return "the tablet is now the primary"
 	}
-	// Nobody expects a tablet to replicate that is being restored.
+	// Analyze it as a replica, because the replication rules ignore RESTORE tablets.
 	t.Record = proto.CloneOf(t.Record)
 	t.Record.Type = topov1.TabletType_TABLET_TYPE_REPLICA.Enum()
-	seen.Tablets[a.alias()] = t
-	judged := *a
-	judged.seen = seen
-	for _, f := range judged.findings() {
+	shard.Tablets[a.alias()] = t
+	asReplica := *a
+	asReplica.shard = shard
+	for _, f := range asReplica.findings() {
 		switch f.Code {
 		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsCopy, analysis.ReplicaFailing:
-			if f.Verdict != analysis.Unclear {
-				return fmt.Sprintf("on its copy it cannot follow the primary (%s: %s). If the orchestrator does not copy it anew, do: pelorus tablet clone %s", f.Code, f.Says, a.alias())
+			if f.Status != analysis.Unclear {
+				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code, f.Description, a.alias())
 			}
 		}
 	}

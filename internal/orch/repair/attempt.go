@@ -19,21 +19,21 @@ import (
 	"connectrpc.com/connect"
 )
 
-// attempt is one performance of a repair's step.
+// attempt is one execution of a repair step.
 type attempt struct {
 	kind
 	work *run.Work
 	spec *orchv1.RecoverySpec
-	// code is the finding that is mended; empty until it was found, where nobody named it.
+	// code is the finding being repaired. If the spec names none, it is empty until one is found.
 	code analysis.Code
-	// tablet is whom it is about, seen what was read of the shard last.
+	// tablet is the alias of the tablet being repaired. shard is the most recently read state.
 	tablet string
-	seen   *survey.Shard
-	// closed says that the server was made read-only by another way than its agent.
-	closed bool
+	shard  *survey.Shard
+	// remotelyFenced is true if the server was made read-only by something other than its own agent.
+	remotelyFenced bool
 }
 
-func (k kind) begin(w *run.Work) (*attempt, error) {
+func (k kind) newAttempt(w *run.Work) (*attempt, error) {
 	r := &attempt{kind: k, work: w, spec: new(orchv1.RecoverySpec)}
 	if err := w.Spec(r.spec); err != nil {
 		return nil, err
@@ -42,110 +42,108 @@ func (k kind) begin(w *run.Work) (*attempt, error) {
 	return r, nil
 }
 
-// look reads the shard anew, and returns the finding that the repair is for; nil if there is none any more. A term other than
-// that in which the repair was decided ends it for good.
-func (r *attempt) look(ctx context.Context) (*analysis.Finding, error) {
+// refresh rereads the shard and returns the finding being repaired, or nil if it has cleared. It fails permanently if the term has changed since the repair was planned.
+func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	readAt := time.Now()
-	seen, err := survey.Surveyor{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
+	shard, err := survey.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	primary := seen.Record.GetPrimary()
+	primary := shard.Record.GetPrimary()
 	if r.tablet = r.spec.GetTablet(); r.tablet == "" {
 		r.tablet = primary
 	}
-	switch now := seen.Record.GetTerm(); {
-	case r.ofRecord && now > r.spec.GetTerm():
+	switch now := shard.Record.GetTerm(); {
+	case r.restoresRecord && now > r.spec.GetTerm():
 		return nil, nil
 	case now != r.spec.GetTerm():
-		return nil, run.NeverHeals(fmt.Errorf("the repair was decided in term %d of %s, which is in term %d by now", r.spec.GetTerm(), seen.Path(), now))
+		return nil, run.Permanent(fmt.Errorf("the repair was planned in term %d, but %s is now in term %d", r.spec.GetTerm(), shard.Path(), now))
 	}
-	about := []string{r.tablet, primary} // the primary last, so that nothing that the tablet has and the primary lacks can have come in between
-	if r.ofRecord {
-		about = evidence.Aliases(seen.Tablets)
+	aliases := []string{r.tablet, primary} // primary last, so that newer transactions do not appear errant
+	if r.restoresRecord {
+		aliases = evidence.Aliases(shard.Tablets)
 	}
-	for _, alias := range about {
-		if _, ok := seen.Tablets[alias]; !ok {
-			return nil, run.NeverHeals(fmt.Errorf("%s has no tablet %s any more", seen.Path(), alias))
+	for _, alias := range aliases {
+		if _, ok := shard.Tablets[alias]; !ok {
+			return nil, run.Permanent(fmt.Errorf("%s no longer has tablet %s", shard.Path(), alias))
 		}
 	}
 	reports := map[string]evidence.Observation{}
-	for _, alias := range about {
-		if _, asked := reports[alias]; asked {
+	for _, alias := range aliases {
+		if _, polled := reports[alias]; polled {
 			continue
 		}
-		askedAt := time.Now()
-		seen.AskOne(ctx, patience, alias)
-		t := seen.Tablets[alias]
-		reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: askedAt, TriedAt: askedAt}
+		polledAt := time.Now()
+		shard.PollOne(ctx, statusTimeout, alias)
+		t := shard.Tablets[alias]
+		reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: polledAt, TriedAt: polledAt}
 	}
-	r.seen = seen
-	world := evidence.Build(evidence.Input{
-		Observer: r.deps.Name, Release: r.deps.Release, Keyspace: seen.Keyspace, Shard: seen.Record,
+	r.shard = shard
+	snapshot := evidence.Build(evidence.Input{
+		Observer: r.deps.Name, Release: r.deps.Release, Keyspace: shard.Keyspace, Shard: shard.Record,
 		Tablets: slices.Collect(maps.Values(r.records())), RecordsAt: readAt, Reports: reports,
 	}, time.Now())
-	return r.pick(analysis.Analyse(world)), nil
+	return r.pick(analysis.Analyze(snapshot)), nil
 }
 
-// pick takes the finding that the repair is for: the one that was named, else the first that calls for this cure.
+// pick returns the finding named in the spec or, if there is none, the first one that calls for this action.
 func (r *attempt) pick(list []analysis.Finding) *analysis.Finding {
-	mine := slices.DeleteFunc(list, func(f analysis.Finding) bool {
-		return f.Tablet != r.tablet || f.Cure != r.name || r.code != "" && f.Code != r.code
+	matching := slices.DeleteFunc(list, func(f analysis.Finding) bool {
+		return f.Tablet != r.tablet || f.Action != r.name || r.code != "" && f.Code != r.code
 	})
-	calls := func(f analysis.Finding) bool { return f.Verdict == analysis.Repair }
-	switch i := slices.IndexFunc(mine, calls); {
+	repairable := func(f analysis.Finding) bool { return f.Status == analysis.Repair }
+	switch i := slices.IndexFunc(matching, repairable); {
 	case i >= 0:
-		return &mine[i]
-	case len(mine) > 0:
-		return &mine[0]
+		return &matching[i]
+	case len(matching) > 0:
+		return &matching[0]
 	}
 	return nil
 }
 
-// records are the tablets' records by alias.
+// records returns the tablet records by alias.
 func (r *attempt) records() map[string]*topov1.Tablet {
-	out := make(map[string]*topov1.Tablet, len(r.seen.Tablets))
-	for alias, t := range r.seen.Tablets {
+	out := make(map[string]*topov1.Tablet, len(r.shard.Tablets))
+	for alias, t := range r.shard.Tablets {
 		out[alias] = t.Record
 	}
 	return out
 }
 
-// status is what the tablet's agent said last; nil if it did not answer.
-func (r *attempt) status() *tabletv1.FullStatus { return r.seen.Tablets[r.tablet].Status }
+// status returns the tablet's latest status, or nil if its agent did not respond.
+func (r *attempt) status() *tabletv1.FullStatus { return r.shard.Tablets[r.tablet].Status }
 
-// silent says that the tablet's agent did not answer.
-func (r *attempt) silent() bool { return r.status() == nil }
+// agentUnreachable reports whether the tablet's agent failed to respond.
+func (r *attempt) agentUnreachable() bool { return r.status() == nil }
 
-// errGivesWay ends a repair for good: whatever else is wrong is looked at when the shard has a primary again.
-var errGivesWay = run.NeverHeals(errors.New("the primary may be lost, and its recovery comes first"))
+// errPreempted ends a repair permanently so that a failover can run. Remaining problems are detected again once the shard has a primary.
+var errPreempted = run.Permanent(errors.New("repair aborted: the primary may have failed, and its recovery takes priority"))
 
-// whileReigns returns a context that ends when the primary's agent says that its server is dead, or falls silent. The returned
-// function must be called.
-func (r *attempt) whileReigns(ctx context.Context) (context.Context, func()) {
+// whilePrimaryAlive returns a context that is canceled when the primary's agent reports a dead server or stops reporting. The caller must call the returned function.
+func (r *attempt) whilePrimaryAlive(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	agent := r.seen.Agent(r.seen.Record.GetPrimary())
+	agent := r.shard.Agent(r.shard.Record.GetPrimary())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		quiet := time.AfterFunc(evidence.Quiet, func() { cancel(errGivesWay) })
-		defer quiet.Stop()
+		idle := time.AfterFunc(evidence.AgentSilenceTimeout, func() { cancel(errPreempted) })
+		defer idle.Stop()
 		stream, err := agent.WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
 		if err != nil {
-			cancel(errGivesWay)
+			cancel(errPreempted)
 			return
 		}
 		defer stream.Close()
-		for stream.Receive() && !dead(stream.Msg().GetStatus()) {
-			quiet.Reset(evidence.Quiet)
+		for stream.Receive() && !serverDown(stream.Msg().GetStatus()) {
+			idle.Reset(evidence.AgentSilenceTimeout)
 		}
-		cancel(errGivesWay)
+		cancel(errPreempted)
 	}()
 	return ctx, func() { cancel(nil); <-done }
 }
 
-// dead says whether a server certainly does not run, or only starts.
-func dead(s *tabletv1.FullStatus) bool {
+// serverDown reports whether the server is known to be stopped or still starting.
+func serverDown(s *tabletv1.FullStatus) bool {
 	is := func(p *bool, want bool) bool { return p != nil && *p == want }
 	sv := s.GetServer()
 	return sv != nil && is(sv.Responding, false) && (is(sv.Running, false) || is(sv.Starting, true))

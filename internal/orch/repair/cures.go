@@ -24,89 +24,88 @@ import (
 )
 
 const (
-	// applyWait is how long a primary may take to apply what it has received from a source that it should not have.
-	applyWait = 5 * time.Second
-	// fenceTime bounds one way of fencing a server, so that there is time for another.
-	fenceTime = 4 * time.Second
+	// applyTimeout is how long a primary may take to apply the relay log from a source that it should not have.
+	applyTimeout = 5 * time.Second
+	// fenceTimeout limits each fencing method, which leaves time for the next one.
+	fenceTimeout = 4 * time.Second
 )
 
-// Facts of the journal.
+// Names of workflow facts in the journal.
 const (
-	// factTablet is the tablet whose record is changed, factType the type that it had.
+	// factTablet is the tablet whose record is changed. factType is its original type.
 	factTablet = "tablet"
 	factType   = "type_before"
-	// factClosed says that a server was made read-only by another way than its agent.
-	factClosed = "closed_from_outside"
+	// factRemotelyFenced is set if the server was made read-only by something other than its own agent.
+	factRemotelyFenced = "closed_from_outside"
 )
 
-// errHeld keeps a repair away from a receiver that a recovery has stopped, or may have.
-var errHeld = errors.New("its receiver is held, or may be, by a change of primary that was not finished")
+// errHeld prevents a repair from restarting a receiver that a reparent has, or may have, stopped.
+var errHeld = errors.New("the receiver may be held stopped by an unfinished reparent")
 
-// errNoWay says that a server could not be closed.
-var errNoWay = errors.New("there is no way left to close the server")
+// errFenceFailed indicates that a server could not be fenced.
+var errFenceFailed = errors.New("all methods of fencing the server failed")
 
-// promote makes the primary of the term, once more, one that is open and has no source. Commits that must be acknowledged must
-// be so afterwards too, though the replicas may be too few for that at this moment.
+// promote promotes the current primary again, which makes it writable and removes its source. If semi-sync is enabled it stays enabled, even if there are currently too few replicas.
 func promote(ctx context.Context, r *attempt) error {
-	ks, term := r.seen.Keyspace, r.spec.GetTerm()
+	ks, term := r.shard.Keyspace, r.spec.GetTerm()
 	semiSync := r.status().GetSemiSync()
 	waits := durability.SemiSync(ks, r.records(), r.tablet) ||
 		ks.GetDurability() != topov1.Durability_DURABILITY_NONE && (semiSync == nil || semiSync.SourceEnabled == nil || semiSync.GetSourceEnabled())
-	return r.work.Act(ctx, r.tablet, fmt.Sprintf("make it the open primary of term %d, without a source", term), func(ctx context.Context) error {
-		_, err := r.seen.Agent(r.tablet).Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
-			Term: &term, Durability: ks.GetDurability().Enum(), Wait: durationpb.New(applyWait), SemiSync: &waits,
+	return r.work.Act(ctx, r.tablet, fmt.Sprintf("make it the writable primary of term %d and remove its source", term), func(ctx context.Context) error {
+		_, err := r.shard.Agent(r.tablet).Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
+			Term: &term, Durability: ks.GetDurability().Enum(), Wait: durationpb.New(applyTimeout), SemiSync: &waits,
 		}))
 		return err
 	})
 }
 
-// setSource lets a tablet replicate from the primary: it takes over another source, or starts the threads that do not run.
+// setSource points a tablet at the primary and starts any stopped replication threads.
 func setSource(ctx context.Context, r *attempt) error {
 	if rep := r.status().GetReplication(); rep == nil || rep.Held == nil || rep.GetHeld() {
-		return run.NeverHeals(errHeld)
+		return run.Permanent(errHeld)
 	}
-	term, primary := r.spec.GetTerm(), r.seen.Record.GetPrimary()
-	source := r.seen.Tablets[primary].Record
-	acks := slices.Contains(durability.Ackers(r.seen.Keyspace, r.records(), primary), r.tablet)
-	return r.work.Act(ctx, r.tablet, fmt.Sprintf("replicate from %s, acknowledging: %v", primary, acks), func(ctx context.Context) error {
-		_, err := r.seen.Agent(r.tablet).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+	term, primary := r.spec.GetTerm(), r.shard.Record.GetPrimary()
+	source := r.shard.Tablets[primary].Record
+	acks := slices.Contains(durability.Ackers(r.shard.Keyspace, r.records(), primary), r.tablet)
+	return r.work.Act(ctx, r.tablet, fmt.Sprintf("replicate from %s (semi-sync ACKs: %v)", primary, acks), func(ctx context.Context) error {
+		_, err := r.shard.Agent(r.tablet).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
 			Term: &term, SourceAlias: &primary, Host: source.Host, Port: source.MysqlPort, Acks: &acks,
 		}))
 		return err
 	})
 }
 
-// setSemiSync sets the side of semi-sync that the finding is about.
+// setSemiSync changes the source or replica semi-sync setting, depending on the finding.
 func setSemiSync(ctx context.Context, r *attempt) error {
 	req, detail := &tabletv1.SetSemiSyncRequest{Term: r.spec.Term}, ""
 	switch r.code {
 	case analysis.PrimarySemiSyncOff:
-		req.Source, detail = proto.Bool(true), "commits wait for an acknowledgement"
+		req.Source, detail = proto.Bool(true), "enable semi-sync on the primary"
 	case analysis.PrimarySemiSyncOn:
-		req.Source, detail = proto.Bool(false), "commits wait for no acknowledgement"
+		req.Source, detail = proto.Bool(false), "disable semi-sync on the primary"
 	case analysis.ReplicaSemiSyncOff:
-		req.Replica, detail = proto.Bool(true), "it acknowledges commits"
+		req.Replica, detail = proto.Bool(true), "enable semi-sync ACKs on the replica"
 	case analysis.ReplicaSemiSyncOn:
-		req.Replica, detail = proto.Bool(false), "it acknowledges no commits"
+		req.Replica, detail = proto.Bool(false), "disable semi-sync ACKs on the replica"
 	default:
-		return run.NeverHeals(fmt.Errorf("%s says nothing about semi-sync", r.code))
+		return run.Permanent(fmt.Errorf("%s is not a semi-sync finding", r.code))
 	}
 	return r.work.Act(ctx, r.tablet, detail, func(ctx context.Context) error {
-		_, err := r.seen.Agent(r.tablet).SetSemiSync(ctx, connect.NewRequest(req))
+		_, err := r.shard.Agent(r.tablet).SetSemiSync(ctx, connect.NewRequest(req))
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			return run.NeverHeals(fmt.Errorf("its agent is of release %s and cannot set semi-sync by itself: upgrade it, or set it by hand: %w", r.status().GetAgentVersion(), err))
+			return run.Permanent(fmt.Errorf("the agent of release %s cannot change semi-sync settings; upgrade it or change them manually: %w", r.status().GetAgentVersion(), err))
 		}
 		return err
 	})
 }
 
-// fence closes a server that is not the primary: through its agent, else that of another tablet, else from here.
+// fence blocks writes on a server that is not the primary. It tries the tablet's own agent, then the other agents, then a direct SQL connection.
 func fence(ctx context.Context, r *attempt) error {
 	term := r.spec.GetTerm()
 	var errs []error
-	way := func(by, detail string, call func(ctx context.Context) error) bool {
+	try := func(by, detail string, call func(ctx context.Context) error) bool {
 		err := r.work.Act(ctx, by, detail, func(ctx context.Context) error {
-			ctx, cancel := context.WithTimeout(ctx, fenceTime)
+			ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 			defer cancel()
 			return call(ctx)
 		})
@@ -114,73 +113,73 @@ func fence(ctx context.Context, r *attempt) error {
 		return err == nil
 	}
 	demote := func(ctx context.Context) error {
-		_, err := r.seen.Agent(r.tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: &term, Drain: durationpb.New(0)}))
+		_, err := r.shard.Agent(r.tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: &term, Drain: durationpb.New(0)}))
 		return err
 	}
-	if !r.silent() && way(r.tablet, "close its server", demote) || r.work.Dry() {
+	if !r.agentUnreachable() && try(r.tablet, "fence the server", demote) || r.work.Dry() {
 		return nil
 	}
-	for _, alias := range evidence.Aliases(r.seen.Tablets) {
+	for _, alias := range evidence.Aliases(r.shard.Tablets) {
 		if alias == r.tablet {
 			continue
 		}
-		if way(alias, "close the server of "+r.tablet, func(ctx context.Context) error { return r.fenceBy(ctx, alias) }) {
-			return r.noteClosed(ctx)
+		if try(alias, "fence the server of "+r.tablet, func(ctx context.Context) error { return r.fenceBy(ctx, alias) }) {
+			return r.recordRemoteFence(ctx)
 		}
 	}
-	if r.deps.Fence != nil && way("this node", "close the server of "+r.tablet, func(ctx context.Context) error {
-		_, err := r.deps.Fence(ctx, r.seen.Tablets[r.tablet].Record)
+	if r.deps.Fence != nil && try("this node", "fence the server of "+r.tablet, func(ctx context.Context) error {
+		_, err := r.deps.Fence(ctx, r.shard.Tablets[r.tablet].Record)
 		return err
 	}) {
-		return r.noteClosed(ctx)
+		return r.recordRemoteFence(ctx)
 	}
-	return fmt.Errorf("%w: %w", errNoWay, errors.Join(errs...))
+	return fmt.Errorf("%w: %w", errFenceFailed, errors.Join(errs...))
 }
 
-// fenceBy asks another tablet's agent to close the server.
+// fenceBy asks another tablet's agent to fence the server.
 func (r *attempt) fenceBy(ctx context.Context, alias string) error {
-	resp, err := r.seen.Agent(alias).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.tablet}))
+	resp, err := r.shard.Agent(alias).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.tablet}))
 	if err == nil && !resp.Msg.GetReadOnly() {
-		err = errors.New("its clients were cut off, and it is not read-only: commits that nobody acknowledges are in the way")
+		err = errors.New("clients were disconnected, but commits waiting for a semi-sync ACK prevent setting read_only")
 	}
 	return err
 }
 
-// noteClosed keeps for the check of the step what cannot be asked of an agent that does not answer.
-func (r *attempt) noteClosed(ctx context.Context) error {
-	r.closed = true
-	if err := r.work.Set(factClosed, workflow.Flag(true)); err != nil {
+// recordRemoteFence stores in the journal that the server was fenced remotely. The step's completion check cannot learn that from an unreachable agent.
+func (r *attempt) recordRemoteFence(ctx context.Context) error {
+	r.remotelyFenced = true
+	if err := r.work.Set(factRemotelyFenced, workflow.Flag(true)); err != nil {
 		return err
 	}
 	return r.work.Save(ctx)
 }
 
-// setType corrects a tablet's type. What it was is written down first, for resetType.
+// setType corrects a tablet's type. It first records the original type for resetType.
 func setType(ctx context.Context, r *attempt) error {
 	want := topov1.TabletType_TABLET_TYPE_REPLICA
-	if r.tablet == r.seen.Record.GetPrimary() {
+	if r.tablet == r.shard.Record.GetPrimary() {
 		want = topov1.TabletType_TABLET_TYPE_PRIMARY
 	}
 	if err := r.work.Set(factTablet, workflow.Text(r.tablet)); err != nil {
 		return err
 	}
-	if err := r.work.Set(factType, workflow.Number(int64(r.seen.Tablets[r.tablet].Record.GetType()))); err != nil {
+	if err := r.work.Set(factType, workflow.Number(int64(r.shard.Tablets[r.tablet].Record.GetType()))); err != nil {
 		return err
 	}
 	if err := r.work.Save(ctx); err != nil {
 		return err
 	}
-	return r.work.Act(ctx, r.tablet, "its type becomes "+recovery.TypeName(want), func(ctx context.Context) error { return r.putType(ctx, want) })
+	return r.work.Act(ctx, r.tablet, "set the tablet type to "+recovery.TypeName(want), func(ctx context.Context) error { return r.putType(ctx, want) })
 }
 
-// resetType puts back the type that was written down; without one nothing was changed, and a tablet that was deleted has none.
+// resetType restores the recorded tablet type. It does nothing if no type was recorded or the tablet was deleted.
 func resetType(ctx context.Context, r *attempt) error {
 	before, known := r.work.Facts().Number(factType)
 	if r.tablet, _ = r.work.Facts().Text(factTablet); !known || r.tablet == "" {
 		return nil
 	}
 	typ := topov1.TabletType(before)
-	return r.work.Act(ctx, r.tablet, "its type is again "+recovery.TypeName(typ), func(ctx context.Context) error {
+	return r.work.Act(ctx, r.tablet, "restore the tablet type to "+recovery.TypeName(typ), func(ctx context.Context) error {
 		if err := r.putType(ctx, typ); !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
@@ -198,13 +197,13 @@ func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 	return err
 }
 
-// restoreRecord puts the reign into the shard's record that the tablet remembers. All others remember the same, so that nobody else was given its term.
+// restoreRecord writes the term and primary that the tablet has stored to the shard record. All other tablets agree on them, so the term was not assigned to a different primary.
 func restoreRecord(ctx context.Context, r *attempt) error {
-	record := proto.Clone(r.seen.Record).(*topov1.Shard)
+	record := proto.Clone(r.shard.Record).(*topov1.Shard)
 	record.Term, record.Primary, record.PrimarySince, record.HandOver = r.status().Term, r.status().TermPrimary, timestamppb.Now(), nil
-	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s", record.GetTerm(), record.GetPrimary(), r.seen.Record.GetTerm(), r.seen.Record.GetPrimary())
-	return r.work.Act(ctx, r.seen.Path(), what, func(ctx context.Context) error {
-		_, err := r.deps.Topo.PutShard(ctx, record, r.seen.Revision, r.work.Fence()...)
+	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s", record.GetTerm(), record.GetPrimary(), r.shard.Record.GetTerm(), r.shard.Record.GetPrimary())
+	return r.work.Act(ctx, r.shard.Path(), what, func(ctx context.Context) error {
+		_, err := r.deps.Topo.PutShard(ctx, record, r.shard.Revision, r.work.Fence()...)
 		return err
 	})
 }

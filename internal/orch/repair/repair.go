@@ -1,9 +1,6 @@
-// Package repair mends single servers of a shard: each cure of the table of findings that needs neither a new primary nor new data
-// is a kind of workflow here. A repair looks at the servers again, asks package analysis whether the finding still calls
-// for it, acts through the agent of the tablet, and is done when the finding is gone.
+// Package repair implements the recovery actions that need neither a new primary nor a clone. Each action is a workflow kind. A repair rereads the servers, confirms the finding with package analysis, acts through the tablet's agent, and completes when the finding has cleared.
 //
-// It changes no reign, copies no data, and leaves alone a receiver that a change of primary has stopped. It never insists: a repair
-// that does not succeed soon fails, and does so at once when the primary is lost, whose recovery must not wait for it.
+// A repair never restarts a receiver that a reparent has stopped. It fails if it does not succeed quickly. It fails immediately if the primary goes down, so that it does not delay the failover.
 package repair
 
 import (
@@ -28,90 +25,88 @@ import (
 )
 
 const (
-	// patience is how long an agent gets to say its status, which takes milliseconds. It is under the time after which a report
-	// counts as old.
-	patience = time.Second
-	// lookEvery is the pause between two looks at what an action has brought about.
-	lookEvery = 100 * time.Millisecond
-	// lockTTL is how long the shard stands still when the node dies.
+	// statusTimeout limits a status request, which normally takes milliseconds. It is below the age at which a report becomes stale.
+	statusTimeout = time.Second
+	// pollInterval is the time between two checks of an action's effect.
+	pollInterval = 100 * time.Millisecond
+	// lockTTL is how long the shard stays locked if the control node dies.
 	lockTTL = 2 * time.Second
-	// tries is how often a step is tried: what passes by itself has passed at the second time.
-	tries = 2
+	// maxAttempts is the number of attempts per step. One retry is enough for transient errors.
+	maxAttempts = 2
 )
 
-// Deps are what repairs work with.
+// Deps holds the dependencies of the repairs.
 type Deps struct {
 	Topo   *topo.Topo
 	Agents survey.Agents
-	// Name is that of this node, Release that of its binary.
+	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
-	// Fence makes a tablet's server read-only over SQL, for one whose agent does not answer, and says whether it was open. Nil if this
-	// node has no account for it.
+	// Fence makes a tablet's server read-only over SQL and reports whether it was writable. It is used when the agent does not respond, and is nil if this node has no suitable account.
 	Fence func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
 }
 
-// Kinds are the repairs.
+// Kinds returns a workflow kind for each repair.
 func Kinds(d Deps) []run.Kind {
-	cures := []cure{
+	actions := []action{
 		{
-			name: analysis.FenceTablet, step: "fence", act: fence, limit: 10 * time.Second, alone: true,
-			changes: "the server takes no more writes", lasting: "a server that is not the primary must stay closed",
+			name: analysis.FenceTablet, step: "fence", act: fence, timeout: 10 * time.Second, ignoresPrimary: true,
+			changes: "the server stops accepting writes", noRollback: "a server that is not the primary must stay read-only",
 		},
 		{
-			name: analysis.OpenPrimary, step: "open", act: promote, limit: 10 * time.Second,
-			changes: "the primary takes writes again", lasting: "closing the primary again would be an outage",
+			name: analysis.OpenPrimary, step: "open", act: promote, timeout: 10 * time.Second,
+			changes: "the primary accepts writes again", noRollback: "making the primary read-only again would cause an outage",
 		},
 		{
-			name: analysis.DetachPrimary, step: "detach", act: promote, limit: 10 * time.Second,
-			changes: "the primary forgets the source that it replicates from", lasting: "a primary must not have a source",
+			name: analysis.DetachPrimary, step: "detach", act: promote, timeout: 10 * time.Second,
+			changes: "the primary's replication source is removed", noRollback: "a primary must not have a source",
 		},
 		{
-			name: analysis.SetSemiSync, step: "set semi-sync", act: setSemiSync, limit: 10 * time.Second,
-			changes: "the server's side of semi-sync is as the policy wants it", lasting: "the setting before contradicts the policy",
+			name: analysis.SetSemiSync, step: "set semi-sync", act: setSemiSync, timeout: 10 * time.Second,
+			changes: "the server's semi-sync setting matches the durability policy", noRollback: "the previous setting violates the durability policy",
 		},
 		{
-			name: analysis.SetSource, step: "set source", act: setSource, limit: 20 * time.Second,
-			changes: "the server replicates from the primary", lasting: "its place is behind the primary",
+			name: analysis.SetSource, step: "set source", act: setSource, timeout: 20 * time.Second,
+			changes: "the server replicates from the primary", noRollback: "a replica must replicate from the primary",
 		},
 		{
-			name: analysis.StartReplication, step: "start replication", act: setSource, limit: 10 * time.Second,
-			changes: "the threads of replication run", lasting: "a replica is to replicate",
+			name: analysis.StartReplication, step: "start replication", act: setSource, timeout: 10 * time.Second,
+			changes: "the replication threads are running", noRollback: "a replica must keep replicating",
 		},
 		{
-			name: analysis.SetType, step: "set type", act: setType, undo: resetType, limit: 10 * time.Second,
+			name: analysis.SetType, step: "set type", act: setType, undo: resetType, timeout: 10 * time.Second,
 			changes: "the tablet's type in the topology",
 		},
 		{
-			name: analysis.RestoreRecord, step: "restore record", act: restoreRecord, limit: 10 * time.Second, ofRecord: true,
-			changes: "the shard's record names the last reign, which its tablets remember", lasting: "the record before was of a reign that is over",
+			name: analysis.RestoreRecord, step: "restore record", act: restoreRecord, timeout: 10 * time.Second, restoresRecord: true,
+			changes: "the shard record has the latest term and primary that the tablets have stored", noRollback: "the previous record named a term that has ended",
 		},
 	}
-	out := make([]run.Kind, len(cures))
-	for i, c := range cures {
-		out[i] = kind{cure: c, deps: d}
+	out := make([]run.Kind, len(actions))
+	for i, c := range actions {
+		out[i] = kind{action: c, deps: d}
 	}
 	return out
 }
 
-// cure is how one kind of repair is performed, in one step.
-type cure struct {
+// action defines one kind of repair, which runs as a single step.
+type action struct {
 	name          analysis.Recovery
 	step, changes string
-	// lasting is why the step is not taken back; empty if undo takes it back.
-	lasting string
-	act     func(ctx context.Context, r *attempt) error
-	undo    func(ctx context.Context, r *attempt) error
-	// limit bounds an attempt.
-	limit time.Duration
-	// alone says that it is right whatever becomes of the primary meanwhile.
-	alone bool
-	// ofRecord says that it corrects the reign in the shard's record: all tablets are asked, and a newer term ends it well.
-	ofRecord bool
+	// noRollback explains why the step cannot be rolled back. It is empty if undo is set.
+	noRollback string
+	act        func(ctx context.Context, r *attempt) error
+	undo       func(ctx context.Context, r *attempt) error
+	// timeout limits one attempt.
+	timeout time.Duration
+	// ignoresPrimary is true if the action remains valid when the primary fails.
+	ignoresPrimary bool
+	// restoresRecord is true if the action corrects the term in the shard record. All tablets are then polled, and a newer term counts as success.
+	restoresRecord bool
 }
 
-// kind is a cure as a kind of workflow.
+// kind adapts an action to run.Kind.
 type kind struct {
-	cure
+	action
 	deps Deps
 }
 
@@ -121,18 +116,18 @@ func (k kind) Name() string { return string(k.name) }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "a repair has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a repair has no operation "+name)
 	}
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
-		return run.Operation{}, fmt.Errorf("workflow %s: its spec cannot be read: %w", w.GetId(), err)
+		return run.Operation{}, fmt.Errorf("workflow %s: cannot decode the spec: %w", w.GetId(), err)
 	}
 	if spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.GetTerm() == 0 {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "a repair is of a keyspace, a shard and a term")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of a repair must name a keyspace, shard and term")
 	}
 	step := run.Step{
-		Step:    workflow.Step{Name: k.step, Changes: k.changes, NoReturn: k.lasting, Tries: tries},
-		Timeout: k.limit,
+		Step:    workflow.Step{Name: k.step, Changes: k.changes, NoReturn: k.noRollback, Tries: maxAttempts},
+		Timeout: k.timeout,
 		Do:      func(ctx context.Context, w *run.Work) error { return k.do(ctx, w) },
 		Done:    k.done,
 	}
@@ -143,98 +138,96 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	return run.Operation{
 		Steps: []run.Step{step}, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL,
-		WayOut: "wait for it to end: it fails by itself if it does not succeed soon",
+		CancelHint: "wait for the repair to finish; it times out if it does not succeed quickly",
 	}, nil
 }
 
-// do performs the repair, unless the servers say that it is not, or no longer, called for.
+// do performs the repair if a fresh analysis confirms the finding.
 func (k kind) do(ctx context.Context, w *run.Work) error {
-	r, err := k.begin(w)
+	r, err := k.newAttempt(w)
 	if err != nil {
 		return err
 	}
-	f, err := r.look(ctx)
+	f, err := r.refresh(ctx)
 	switch {
 	case err != nil:
 		return err
 	case f == nil:
-		w.Note(r.tablet, "nothing is to be done any more")
+		w.Note(r.tablet, "the finding has cleared; nothing to do")
 		return nil
-	case f.Verdict != analysis.Repair && !(f.Verdict == analysis.Unclear && k.alone && r.silent()):
-		return fmt.Errorf("%s: %s: %s", f.Code, f.Verdict, f.Why)
+	case f.Status != analysis.Repair && !(f.Status == analysis.Unclear && k.ignoresPrimary && r.agentUnreachable()):
+		return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 	}
 	r.code = f.Code
-	w.Note(r.tablet, fmt.Sprintf("%s: %s", f.Code, f.Says))
+	w.Note(r.tablet, fmt.Sprintf("%s: %s", f.Code, f.Description))
 	if w.Dry() {
 		return k.act(ctx, r)
 	}
-	return r.heal(ctx)
+	return r.applyAndVerify(ctx)
 }
 
-// heal acts and waits until the finding is gone. What the action says counts less than what comes of it: a thread that is started
-// after an error is reported with that error for a moment.
-func (r *attempt) heal(ctx context.Context) error {
-	if !r.alone && !r.ofRecord {
+// applyAndVerify runs the action and waits for the finding to clear. It keeps waiting after a retryable error, because a restarted replication thread briefly still reports its previous error.
+func (r *attempt) applyAndVerify(ctx context.Context) error {
+	if !r.ignoresPrimary && !r.restoresRecord {
 		var release func()
-		ctx, release = r.whileReigns(ctx)
+		ctx, release = r.whilePrimaryAlive(ctx)
 		defer release()
 	}
-	failed := r.act(ctx, r)
-	if failed != nil && (ctx.Err() != nil || final(failed)) {
-		return errors.Join(cause(ctx), failed)
+	actErr := r.act(ctx, r)
+	if actErr != nil && (ctx.Err() != nil || isPermanent(actErr)) {
+		return errors.Join(cause(ctx), actErr)
 	}
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		last := r.gone(ctx)
-		if last == nil || run.Hopeless(last) {
+		last := r.checkCleared(ctx)
+		if last == nil || run.IsPermanent(last) {
 			return last
 		}
 		select {
 		case <-ctx.Done():
-			return errors.Join(cause(ctx), failed, last)
+			return errors.Join(cause(ctx), actErr, last)
 		case <-tick.C:
 		}
 	}
 }
 
-// final says whether an action was refused, so that nothing will come of it.
-func final(err error) bool {
+// isPermanent reports whether err means that the action was rejected and will have no effect.
+func isPermanent(err error) bool {
 	switch connect.CodeOf(err) {
 	case connect.CodeFailedPrecondition, connect.CodeInvalidArgument, connect.CodeUnimplemented:
 		return true
 	}
-	return run.Hopeless(err) || errors.Is(err, errNoWay)
+	return run.IsPermanent(err) || errors.Is(err, errFenceFailed)
 }
 
-// gone says why the finding cannot be seen to be gone; nil if it is.
-func (r *attempt) gone(ctx context.Context) error {
-	f, err := r.look(ctx)
+// checkCleared returns nil if the finding is known to have cleared.
+func (r *attempt) checkCleared(ctx context.Context) error {
+	f, err := r.refresh(ctx)
 	switch {
 	case err != nil:
 		return err
-	case f == nil, r.closed && r.silent():
+	case f == nil, r.remotelyFenced && r.agentUnreachable():
 		return nil
 	}
-	return fmt.Errorf("it is still so: %s: %s: %s", f.Code, f.Says, f.Why)
+	return fmt.Errorf("the finding persists: %s: %s: %s", f.Code, f.Description, f.Reason)
 }
 
-// done says whether the finding is gone. Who cannot be asked counts as not mended: a repair that failed though it came about harms
-// nobody, while one that waited to know would hold up every other recovery of the shard.
+// done reports whether the finding has cleared. An unreachable tablet counts as not repaired. Reporting a successful repair as failed is harmless, whereas waiting for certainty would block all other recoveries on the shard.
 func (k kind) done(ctx context.Context, w *run.Work) fact.Truth {
-	r, err := k.begin(w)
+	r, err := k.newAttempt(w)
 	if err != nil {
 		return fact.False
 	}
-	r.closed, _ = w.Facts().Flag(factClosed)
-	gone := r.gone(ctx) == nil
-	if !gone && errors.Is(ctx.Err(), context.Canceled) {
-		return fact.Unknown // this node stops, and its word does not count
+	r.remotelyFenced, _ = w.Facts().Flag(factRemotelyFenced)
+	cleared := r.checkCleared(ctx) == nil
+	if !cleared && errors.Is(ctx.Err(), context.Canceled) {
+		return fact.Unknown // this node is shutting down, so the check is inconclusive
 	}
-	return fact.Of(gone)
+	return fact.Of(cleared)
 }
 
-// cause is why a context ended, if somebody said so.
+// cause returns the explicit cancellation cause of ctx, or nil if there is none.
 func cause(ctx context.Context) error {
 	if err := context.Cause(ctx); err != nil && !errors.Is(err, ctx.Err()) {
 		return err

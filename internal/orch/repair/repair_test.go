@@ -35,15 +35,15 @@ const a, b, c = "zone1-101", "zone1-102", "zone2-103"
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// site is a shard whose primary is a, in term 1.
-type site struct {
-	*orchtest.Site
+// fixture is a shard in term 1 whose primary is a.
+type fixture struct {
+	*orchtest.Fixture
 	deps repair.Deps
 }
 
-func open(t *testing.T) *site {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	s := &site{Site: orchtest.Open(t, a, b, c)}
+	s := &fixture{Fixture: orchtest.NewFixture(t, a, b, c)}
 	s.deps = repair.Deps{Topo: s.Topo, Agents: s.Agents, Name: "test", Release: version.Version}
 	return s
 }
@@ -55,8 +55,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// state describes all that repairs change.
-func (s *site) state(t *testing.T) string {
+// state formats everything that repairs change.
+func (s *fixture) state(t *testing.T) string {
 	t.Helper()
 	var out []string
 	for _, alias := range []string{a, b, c} {
@@ -66,19 +66,19 @@ func (s *site) state(t *testing.T) string {
 	}
 	rec, _, err := s.Topo.Shard(t.Context(), "shop", "0")
 	must(t, err)
-	return strings.Join(append(out, fmt.Sprintf("%s reigns in term %d", rec.GetPrimary(), rec.GetTerm())), "\n")
+	return strings.Join(append(out, fmt.Sprintf("%s is primary in term %d", rec.GetPrimary(), rec.GetTerm())), "\n")
 }
 
-// runner is a control node.
-func (s *site) runner(t *testing.T) *run.Runner {
+// runner starts a workflow runner.
+func (s *fixture) runner(t *testing.T) *run.Runner {
 	t.Helper()
 	return s.runnerWith(t, nil)
 }
 
-// runnerWith is runner with something to happen at the points of the steps.
-func (s *site) runnerWith(t *testing.T, seam run.Seam) *run.Runner {
+// runnerWith is like runner, with a failpoint callback.
+func (s *fixture) runnerWith(t *testing.T, failpoint run.Failpoint) *run.Runner {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: repair.Kinds(s.deps), Seam: seam, Log: quiet})
+	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: repair.Kinds(s.deps), Failpoint: failpoint, Log: quiet})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -87,7 +87,7 @@ func (s *site) runnerWith(t *testing.T, seam run.Seam) *run.Runner {
 	return r
 }
 
-func request(cure analysis.Recovery, cause analysis.Code, tablet string) run.Request {
+func request(action analysis.Recovery, cause analysis.Code, tablet string) run.Request {
 	spec := &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1)}
 	if cause != "" {
 		spec.Cause = proto.String(string(cause))
@@ -95,133 +95,133 @@ func request(cure analysis.Recovery, cause analysis.Code, tablet string) run.Req
 	if tablet != "" {
 		spec.Tablet = &tablet
 	}
-	return run.Request{ID: "shop.repair", Kind: string(cure), Title: "a test", Spec: spec, Claims: []string{"recovery shop/0"}, By: "test"}
+	return run.Request{ID: "shop.repair", Kind: string(action), Title: "a test", Spec: spec, Claims: []string{"recovery shop/0"}, By: "test"}
 }
 
 // perform runs a repair to its end.
-func (s *site) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
+func (s *fixture) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	r := s.runner(t)
 	_, err := r.Begin(ctx, req)
 	must(t, err)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	must(t, err)
 	return w
 }
 
-// flaw is a finding that a repair mends.
-type flaw struct {
+// fault is a problem that a repair fixes.
+type fault struct {
 	code   analysis.Code
-	cure   analysis.Recovery
+	action analysis.Recovery
 	tablet string
-	// bring brings it about in a shard that is well.
-	bring func(t *testing.T, s *site)
-	// leaves is what the repair does not put back as it was before the flaw: nothing by default.
-	leaves func(s *site)
+	// inject causes the problem in a healthy shard.
+	inject func(t *testing.T, s *fixture)
+	// adjustWant, if not nil, applies the expected effect of a repair that does not simply undo the fault.
+	adjustWant func(s *fixture)
 }
 
-func server(alias string, fn func(*orchtest.Server)) func(*testing.T, *site) {
-	return func(_ *testing.T, s *site) { s.Do(alias, fn) }
+func server(alias string, fn func(*orchtest.Server)) func(*testing.T, *fixture) {
+	return func(_ *testing.T, s *fixture) { s.Do(alias, fn) }
 }
 
-func flaws() []flaw {
-	never := func(t *testing.T, s *site) {
+func faults() []fault {
+	disableDurability := func(t *testing.T, s *fixture) {
 		must(t, s.Topo.UpdateKeyspace(t.Context(), "shop", func(ks *topov1.Keyspace) error {
 			ks.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 			return nil
 		}))
 	}
-	// restored gives the shard another reign, of which the topology has lost all.
-	restored := func(_ *testing.T, s *site) {
-		s.Reign(b, 2)
+	// restored starts a new term that the topology has no record of.
+	restored := func(_ *testing.T, s *fixture) {
+		s.SetPrimary(b, 2)
 		for _, alias := range []string{a, b, c} {
-			s.Do(alias, func(s *orchtest.Server) { s.Hear(a) })
+			s.Do(alias, func(s *orchtest.Server) { s.SetRecordPrimary(a) })
 		}
 	}
-	return []flaw{
+	return []fault{
 		{
-			code: analysis.RecordOutdated, cure: analysis.RestoreRecord, tablet: c, bring: restored,
-			leaves: func(s *site) {
+			code: analysis.RecordOutdated, action: analysis.RestoreRecord, tablet: c, inject: restored,
+			adjustWant: func(s *fixture) {
 				_ = s.Topo.UpdateShard(context.Background(), "shop", "0", func(rec *topov1.Shard) error {
 					rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
 					return nil
 				})
 			},
 		},
-		{code: analysis.StalePrimary, cure: analysis.FenceTablet, tablet: b, bring: server(b, func(s *orchtest.Server) { s.Believe(true); s.Open() })},
-		{code: analysis.ReplicaWritable, cure: analysis.FenceTablet, tablet: b, bring: server(b, (*orchtest.Server).Open)},
-		{code: analysis.PrimaryReadOnly, cure: analysis.OpenPrimary, tablet: a, bring: server(a, (*orchtest.Server).Shut)},
-		{code: analysis.PrimaryHasSource, cure: analysis.DetachPrimary, tablet: a, bring: server(a, func(s *orchtest.Server) { s.Replicate(b) })},
-		{code: analysis.PrimarySemiSyncOff, cure: analysis.SetSemiSync, tablet: a, bring: server(a, func(s *orchtest.Server) { s.Wait(false) })},
+		{code: analysis.StalePrimary, action: analysis.FenceTablet, tablet: b, inject: server(b, func(s *orchtest.Server) { s.ActAsPrimary(true); s.MakeWritable() })},
+		{code: analysis.ReplicaWritable, action: analysis.FenceTablet, tablet: b, inject: server(b, (*orchtest.Server).MakeWritable)},
+		{code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a, inject: server(a, (*orchtest.Server).MakeReadOnly)},
+		{code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a, inject: server(a, func(s *orchtest.Server) { s.Replicate(b) })},
+		{code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a, inject: server(a, func(s *orchtest.Server) { s.RequireAcks(false) })},
 		{
-			code: analysis.PrimarySemiSyncOn, cure: analysis.SetSemiSync, tablet: a, bring: never,
-			leaves: func(s *site) { s.Do(a, func(s *orchtest.Server) { s.Wait(false) }) },
+			code: analysis.PrimarySemiSyncOn, action: analysis.SetSemiSync, tablet: a, inject: disableDurability,
+			adjustWant: func(s *fixture) { s.Do(a, func(s *orchtest.Server) { s.RequireAcks(false) }) },
 		},
-		{code: analysis.ReplicaSemiSyncOff, cure: analysis.SetSemiSync, tablet: b, bring: server(b, func(s *orchtest.Server) { s.Acknowledge(false) })},
+		{code: analysis.ReplicaSemiSyncOff, action: analysis.SetSemiSync, tablet: b, inject: server(b, func(s *orchtest.Server) { s.SendAcks(false) })},
 		{
-			code: analysis.ReplicaSemiSyncOn, cure: analysis.SetSemiSync, tablet: b,
-			bring:  func(t *testing.T, s *site) { s.SetType(t, b, topov1.TabletType_TABLET_TYPE_RDONLY) },
-			leaves: func(s *site) { s.Do(b, func(s *orchtest.Server) { s.Acknowledge(false) }) },
-		},
-		{
-			code: analysis.TypeMismatch, cure: analysis.SetType, tablet: b,
-			bring: func(t *testing.T, s *site) { s.SetType(t, b, topov1.TabletType_TABLET_TYPE_PRIMARY) },
+			code: analysis.ReplicaSemiSyncOn, action: analysis.SetSemiSync, tablet: b,
+			inject:     func(t *testing.T, s *fixture) { s.SetType(t, b, topov1.TabletType_TABLET_TYPE_RDONLY) },
+			adjustWant: func(s *fixture) { s.Do(b, func(s *orchtest.Server) { s.SendAcks(false) }) },
 		},
 		{
-			code: analysis.TypeMismatch, cure: analysis.SetType, tablet: a,
-			bring: func(t *testing.T, s *site) { s.SetType(t, a, topov1.TabletType_TABLET_TYPE_REPLICA) },
+			code: analysis.TypeMismatch, action: analysis.SetType, tablet: b,
+			inject: func(t *testing.T, s *fixture) { s.SetType(t, b, topov1.TabletType_TABLET_TYPE_PRIMARY) },
 		},
-		{code: analysis.ReplicationNotSet, cure: analysis.SetSource, tablet: b, bring: server(b, func(s *orchtest.Server) { s.Replicate("") })},
-		{code: analysis.ReplicaWrongSource, cure: analysis.SetSource, tablet: b, bring: server(b, func(s *orchtest.Server) { s.Replicate(c) })},
-		{code: analysis.ReplicaStopped, cure: analysis.StartReplication, tablet: c, bring: server(c, (*orchtest.Server).StopReceiving)},
+		{
+			code: analysis.TypeMismatch, action: analysis.SetType, tablet: a,
+			inject: func(t *testing.T, s *fixture) { s.SetType(t, a, topov1.TabletType_TABLET_TYPE_REPLICA) },
+		},
+		{code: analysis.ReplicationNotSet, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate("") })},
+		{code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate(c) })},
+		{code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c, inject: server(c, (*orchtest.Server).StopReceiving)},
 	}
 }
 
-// want is the state after the repair.
-func (f flaw) want(t *testing.T, s *site) string {
+// want returns the expected state after the repair.
+func (f fault) want(t *testing.T, s *fixture) string {
 	t.Helper()
-	healthy := open(t)
-	if f.leaves != nil {
-		f.bring(t, healthy)
-		f.leaves(healthy)
+	healthy := newFixture(t)
+	if f.adjustWant != nil {
+		f.inject(t, healthy)
+		f.adjustWant(healthy)
 	}
 	return healthy.state(t)
 }
 
-func TestMends(t *testing.T) {
-	for _, f := range flaws() {
+func TestRepairs(t *testing.T) {
+	for _, f := range faults() {
 		for _, named := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s of %s, named %v", f.code, f.tablet, named), func(t *testing.T) {
-				s := open(t)
-				f.bring(t, s)
-				req := request(f.cure, f.code, f.tablet)
+				s := newFixture(t)
+				f.inject(t, s)
+				req := request(f.action, f.code, f.tablet)
 				if !named {
-					req = request(f.cure, "", f.tablet)
+					req = request(f.action, "", f.tablet)
 				}
 				w := s.perform(t, req)
 				if w.GetState() != workflowv1.State_STATE_DONE {
-					t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 				}
 				if got, want := s.state(t), f.want(t, s); got != want {
 					t.Errorf("the shard is\n%s\nwant\n%s", got, want)
 				}
 				if first := w.GetOperation().GetSteps()[0].GetParts()[0]; !strings.Contains(first.GetDetail(), string(f.code)) {
-					t.Errorf("the journal does not tell why: %v", first)
+					t.Errorf("the journal does not name the finding: %v", first)
 				}
 			})
 		}
 	}
 }
 
-// TestNothingToDo: what is no longer so is not repaired, and no server is touched.
+// TestNothingToDo checks that a repair changes no server if its finding has cleared.
 func TestNothingToDo(t *testing.T) {
-	for _, f := range flaws() {
-		s := open(t)
+	for _, f := range faults() {
+		s := newFixture(t)
 		before := s.state(t)
-		if w := s.perform(t, request(f.cure, f.code, f.tablet)); w.GetState() != workflowv1.State_STATE_DONE {
-			t.Errorf("%s: it is %s: %s", f.code, workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+		if w := s.perform(t, request(f.action, f.code, f.tablet)); w.GetState() != workflowv1.State_STATE_DONE {
+			t.Errorf("%s: state %s: %s", f.code, workflow.StateName(w.GetState()), w.GetOperation().GetError())
 		}
 		if after := s.state(t); after != before {
 			t.Errorf("%s: a healthy shard was changed:\n%s", f.code, after)
@@ -230,11 +230,11 @@ func TestNothingToDo(t *testing.T) {
 	}
 }
 
-// untouched checks that agents were only asked.
-func (s *site) untouched(t *testing.T) {
+// untouched checks that the agents received only status requests.
+func (s *fixture) untouched(t *testing.T) {
 	t.Helper()
 	for _, alias := range []string{a, b, c} {
-		for _, call := range s.Look(alias).Calls {
+		for _, call := range s.Inspect(alias).Calls {
 			if !slices.Contains([]string{"GetFullStatus", "WatchStatus"}, call) {
 				t.Errorf("%s got the call %s", alias, call)
 			}
@@ -242,38 +242,38 @@ func (s *site) untouched(t *testing.T) {
 	}
 }
 
-// TestRefuses: a repair that the servers do not confirm fails, and touches nothing.
+// TestRefuses checks that a repair fails without changes if a fresh analysis does not confirm it.
 func TestRefuses(t *testing.T) {
-	stopped := flaws()[len(flaws())-1]
+	stopped := faults()[len(faults())-1]
 	for name, tt := range map[string]struct {
-		flaw flaw
-		also func(t *testing.T, s *site, req *run.Request)
-		why  string
+		problem fault
+		also    func(t *testing.T, s *fixture, req *run.Request)
+		why     string
 	}{
-		"the primary's server is dead":           {stopped, func(_ *testing.T, s *site, _ *run.Request) { s.Do(a, (*orchtest.Server).Kill) }, "it is not so that the primary answers"},
-		"nothing is heard of the primary":        {stopped, func(_ *testing.T, s *site, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) }, "nobody can tell whether the primary answers"},
-		"nothing is heard of the tablet":         {stopped, func(_ *testing.T, s *site, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unclear"},
-		"the tablet has transactions of its own": {stopped, func(_ *testing.T, s *site, _ *run.Request) { s.Do(c, (*orchtest.Server).Write) }, "errant_transactions comes first"},
-		"the reign is another": {stopped, func(t *testing.T, s *site, _ *run.Request) {
+		"the primary's server is dead":       {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Kill) }, "precondition not met: the primary responds"},
+		"the primary is unreachable":         {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) }, "cannot determine whether the primary responds"},
+		"the tablet is unreachable":          {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unclear"},
+		"the tablet has errant transactions": {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Write) }, "errant_transactions must be resolved first"},
+		"the term has changed": {stopped, func(t *testing.T, s *fixture, _ *run.Request) {
 			must(t, s.Topo.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error { rec.Term = proto.Uint64(2); return nil }))
-		}, "which is in term 2 by now"},
-		"the tablet is gone": {stopped, func(t *testing.T, _ *site, req *run.Request) {
-			*req = request(stopped.cure, stopped.code, "zone1-999")
-		}, "no tablet zone1-999"},
+		}, "is now in term 2"},
+		"the tablet is gone": {stopped, func(t *testing.T, _ *fixture, req *run.Request) {
+			*req = request(stopped.action, stopped.code, "zone1-999")
+		}, "no longer has tablet zone1-999"},
 		"the receiver is held": {
-			flaw{code: analysis.ReplicaWrongSource, cure: analysis.SetSource, tablet: b, bring: server(b, func(s *orchtest.Server) { s.Replicate(c); s.Hold() })},
-			func(*testing.T, *site, *run.Request) {}, "held",
+			fault{code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.HoldReceiver() })},
+			func(*testing.T, *fixture, *run.Request) {}, "held",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
-			req := request(tt.flaw.cure, tt.flaw.code, tt.flaw.tablet)
-			tt.flaw.bring(t, s)
+			s := newFixture(t)
+			req := request(tt.problem.action, tt.problem.code, tt.problem.tablet)
+			tt.problem.inject(t, s)
 			tt.also(t, s, &req)
 			before := s.state(t)
 			w := s.perform(t, req)
 			if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(got, tt.why) {
-				t.Errorf("it is %s: %s; want it to fail because of %q", workflow.StateWord(w.GetState()), got, tt.why)
+				t.Errorf("state %s: %s; want a failure containing %q", workflow.StateName(w.GetState()), got, tt.why)
 			}
 			if after := s.state(t); after != before {
 				t.Errorf("it was changed from\n%s\nto\n%s", before, after)
@@ -283,55 +283,55 @@ func TestRefuses(t *testing.T) {
 	}
 }
 
-// TestRestoresOnlyWhatIsCertain: a record is given the last reign though its tablet is silent, and not unless all others remember the same.
+// TestRestoresOnlyWhatIsCertain checks that the shard record is restored only if all other tablets agree on the latest term. That term's primary may be unreachable.
 func TestRestoresOnlyWhatIsCertain(t *testing.T) {
-	f := flaws()[0]
+	f := faults()[0]
 	for name, tt := range map[string]struct {
-		also func(t *testing.T, s *site)
+		also func(t *testing.T, s *fixture)
 		term uint64
 		why  string
 	}{
-		"its tablet is silent":       {server(b, (*orchtest.Server).Mute), 2, ""},
-		"another is silent":          {server(a, (*orchtest.Server).Mute), 1, a + " term"},
-		"a newer term was heard":     {server(a, func(s *orchtest.Server) { s.Learn(3, "") }), 1, "it is not so that"},
-		"who reigned is not known":   {server(c, func(s *orchtest.Server) { s.Learn(3, "") }), 1, "term_primary"},
-		"another remembers another":  {server(a, func(s *orchtest.Server) { s.Learn(2, c) }), 1, "it is not so that"},
-		"another does not know it":   {server(a, func(s *orchtest.Server) { s.Learn(1, a) }), 1, "it is not so that"},
-		"its tablet is unregistered": {server(c, func(s *orchtest.Server) { s.Learn(2, "zone1-9") }), 1, "it is not so that"},
+		"latest primary unreachable":       {server(b, (*orchtest.Server).Mute), 2, ""},
+		"another tablet unreachable":       {server(a, (*orchtest.Server).Mute), 1, a + " term"},
+		"another tablet has a newer term":  {server(a, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1, "precondition not met"},
+		"latest primary unknown":           {server(c, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1, "term_primary"},
+		"tablets disagree on the primary":  {server(a, func(s *orchtest.Server) { s.StoreTerm(2, c) }), 1, "precondition not met"},
+		"another tablet has an older term": {server(a, func(s *orchtest.Server) { s.StoreTerm(1, a) }), 1, "precondition not met"},
+		"latest primary unregistered":      {server(c, func(s *orchtest.Server) { s.StoreTerm(2, "zone1-9") }), 1, "precondition not met"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
-			f.bring(t, s)
+			s := newFixture(t)
+			f.inject(t, s)
 			tt.also(t, s)
-			w := s.perform(t, request(f.cure, f.code, f.tablet))
+			w := s.perform(t, request(f.action, f.code, f.tablet))
 			if got := w.GetOperation().GetError(); !strings.Contains(got, tt.why) || (got == "") != (tt.why == "") {
 				t.Errorf("it ended with %q, want %q", got, tt.why)
 			}
 			rec, _, err := s.Topo.Shard(t.Context(), "shop", "0")
 			must(t, err)
 			if rec.GetTerm() != tt.term {
-				t.Errorf("the record is of term %d, want %d", rec.GetTerm(), tt.term)
+				t.Errorf("record term = %d, want %d", rec.GetTerm(), tt.term)
 			}
 			s.untouched(t)
 		})
 	}
 }
 
-// TestOlderAgent: an agent that cannot do what is asked is named, with its release.
+// TestOlderAgent checks that the error for an unsupported RPC names the agent's release.
 func TestOlderAgent(t *testing.T) {
-	s := open(t)
-	s.Do(b, func(s *orchtest.Server) { s.Acknowledge(false); s.Age() })
+	s := newFixture(t)
+	s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
 	w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
 	if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
-		t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), got)
+		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), got)
 	}
 }
 
-// TestGivesWay: a repair that hangs ends as soon as the primary dies, or is not heard any more.
-func TestGivesWay(t *testing.T) {
+// TestPreemptedByPrimaryFailure checks that a hanging repair ends as soon as the primary dies or becomes unreachable.
+func TestPreemptedByPrimaryFailure(t *testing.T) {
 	for name, lose := range map[string]func(*orchtest.Server){"its server dies": (*orchtest.Server).Kill, "its agent falls silent": (*orchtest.Server).Mute} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
+			s := newFixture(t)
 			s.Do(b, func(s *orchtest.Server) { s.Replicate(c); s.Hang("SetSource", true) })
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
@@ -342,16 +342,16 @@ func TestGivesWay(t *testing.T) {
 			s.Do(a, lose)
 			w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool { return w.GetOperation().GetBack() })
 			if err != nil || !strings.Contains(w.GetOperation().GetError(), "primary") {
-				t.Errorf("it did not give way: %v, %v", err, w)
+				t.Errorf("the repair was not preempted: %v, %v", err, w)
 			}
 			if w.GetOperation().GetErrorClass() != workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS {
-				t.Errorf("it was tried again: %v", w)
+				t.Errorf("want a permanent error, got %v", w)
 			}
 		})
 	}
 }
 
-// TestFenceWithoutAgent: a server whose agent fell silent is closed by another tablet's agent, or by this node.
+// TestFenceWithoutAgent checks that another agent or the control node fences a server whose own agent is unreachable.
 func TestFenceWithoutAgent(t *testing.T) {
 	older := func(s *orchtest.Server) { s.Fail("FenceServer", errors.New("unimplemented")) }
 	for name, tt := range map[string]struct {
@@ -359,53 +359,53 @@ func TestFenceWithoutAgent(t *testing.T) {
 		here  bool
 		state workflowv1.State
 	}{
-		"by another agent":     {nil, false, workflowv1.State_STATE_DONE},
-		"by this node":         {older, true, workflowv1.State_STATE_DONE},
-		"by nobody who can do": {older, false, workflowv1.State_STATE_FAILED},
+		"by another agent":    {nil, false, workflowv1.State_STATE_DONE},
+		"by this node":        {older, true, workflowv1.State_STATE_DONE},
+		"no method available": {older, false, workflowv1.State_STATE_FAILED},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := open(t)
-			s.Do(b, func(s *orchtest.Server) { s.Open(); s.Mute() })
+			s := newFixture(t)
+			s.Do(b, func(s *orchtest.Server) { s.MakeWritable(); s.Mute() })
 			if tt.peers != nil {
 				s.Do(a, tt.peers)
 				s.Do(c, tt.peers)
 			}
 			if tt.here {
 				s.deps.Fence = func(_ context.Context, rec *topov1.Tablet) (bool, error) {
-					s.Do(rec.GetAlias(), (*orchtest.Server).Shut)
+					s.Do(rec.GetAlias(), (*orchtest.Server).MakeReadOnly)
 					return true, nil
 				}
 			}
 			w := s.perform(t, request(analysis.FenceTablet, analysis.ReplicaWritable, b))
 			if w.GetState() != tt.state {
-				t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 			}
-			if closed := s.Look(b).ReadOnly; closed != (tt.state == workflowv1.State_STATE_DONE) {
-				t.Errorf("read-only %v, and it is %s", closed, workflow.StateWord(w.GetState()))
+			if readOnly := s.Inspect(b).ReadOnly; readOnly != (tt.state == workflowv1.State_STATE_DONE) {
+				t.Errorf("read-only %v, state %s", readOnly, workflow.StateName(w.GetState()))
 			}
 		})
 	}
 }
 
-// TestKilled lets the node die at every point of each repair.
+// TestKilled crashes the control node at every failpoint of each repair.
 func TestKilled(t *testing.T) {
 	tried := map[analysis.Recovery]bool{}
-	for _, f := range flaws() {
-		if tried[f.cure] {
+	for _, f := range faults() {
+		if tried[f.action] {
 			continue
 		}
-		tried[f.cure] = true
-		t.Run(string(f.cure), func(t *testing.T) {
+		tried[f.action] = true
+		t.Run(string(f.action), func(t *testing.T) {
 			t.Parallel()
 			workflowtest.Sweep(t, workflowtest.Options{Random: 5}, func(t *testing.T) workflowtest.Trial {
-				s := open(t)
-				f.bring(t, s)
-				req := request(f.cure, f.code, f.tablet)
+				s := newFixture(t)
+				f.inject(t, s)
+				req := request(f.action, f.code, f.tablet)
 				return workflowtest.Trial{
 					Topo: s.Topo,
 					Kind: func() run.Kind {
 						kinds := repair.Kinds(s.deps)
-						return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool { return k.Name() == string(f.cure) })]
+						return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool { return k.Name() == string(f.action) })]
 					},
 					Start: func(ctx context.Context, r *run.Runner) (string, error) {
 						_, err := r.Begin(ctx, req)
@@ -422,12 +422,12 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// TestDeletedMeanwhile: a repair of a tablet whose record is deleted while it is cancelled ends, and holds up no other recovery of the shard.
-func TestDeletedMeanwhile(t *testing.T) {
-	i := slices.IndexFunc(flaws(), func(f flaw) bool { return f.cure == analysis.SetType })
-	f, s := flaws()[i], open(t)
-	f.bring(t, s)
-	req := request(f.cure, f.code, f.tablet)
+// TestTabletDeletedDuringCancel checks that a canceled repair terminates, and so releases the shard, even if the tablet record is deleted.
+func TestTabletDeletedDuringCancel(t *testing.T) {
+	i := slices.IndexFunc(faults(), func(f fault) bool { return f.action == analysis.SetType })
+	f, s := faults()[i], newFixture(t)
+	f.inject(t, s)
+	req := request(f.action, f.code, f.tablet)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	reached := make(chan struct{})
@@ -442,42 +442,42 @@ func TestDeletedMeanwhile(t *testing.T) {
 	_, err := r.Begin(ctx, req)
 	must(t, err)
 	<-reached
-	_, err = r.Cancel(ctx, req.ID, nil, "a person")
+	_, err = r.Cancel(ctx, req.ID, nil, "operator")
 	must(t, err)
 	must(t, s.Topo.DeleteTablet(ctx, f.tablet))
 	close(gone)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	must(t, err)
 	if w.GetState() != workflowv1.State_STATE_CANCELLED {
-		t.Errorf("it is %s: %s", workflow.StateWord(w.GetState()), w.GetOperation().GetError())
+		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 	}
 }
 
-// TestAllCures: each cure of the table has a kind here, but those that need a new primary or new data.
-func TestAllCures(t *testing.T) {
-	elsewhere := []analysis.Recovery{analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Copy}
+// TestEveryActionHasKind checks that this package implements every recovery action except reparents and clones.
+func TestEveryActionHasKind(t *testing.T) {
+	otherPackages := []analysis.Recovery{analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Copy}
 	var names []string
 	for _, k := range repair.Kinds(repair.Deps{}) {
 		names = append(names, k.Name())
 	}
-	for _, row := range analysis.Table() {
-		if !slices.Contains(elsewhere, row.Cure) && !slices.Contains(names, string(row.Cure)) {
-			t.Errorf("%s is to be mended by %s, and there is no such kind", row.Code, row.Cure)
+	for _, rule := range analysis.Rules() {
+		if !slices.Contains(otherPackages, rule.Action) && !slices.Contains(names, string(rule.Action)) {
+			t.Errorf("%s needs action %s, which has no workflow kind", rule.Code, rule.Action)
 		}
 	}
 }
 
-// TestSpec: what says too little is refused before it is begun, and a repair holds the lock that changes of primary hold.
+// TestSpec checks that an incomplete spec is rejected and that repairs take the same lock as reparents.
 func TestSpec(t *testing.T) {
-	s := open(t)
+	s := newFixture(t)
 	r := s.runner(t)
-	for _, take := range []func(*orchv1.RecoverySpec){
+	for _, unset := range []func(*orchv1.RecoverySpec){
 		func(spec *orchv1.RecoverySpec) { spec.Term = nil },
 		func(spec *orchv1.RecoverySpec) { spec.Shard = nil },
 		func(spec *orchv1.RecoverySpec) { spec.Keyspace = nil },
 	} {
 		req := request(analysis.SetType, "", a)
-		take(req.Spec.(*orchv1.RecoverySpec))
+		unset(req.Spec.(*orchv1.RecoverySpec))
 		if _, err := r.Begin(t.Context(), req); !errcode.Has(err, errcode.WorkflowInvalid) {
 			t.Errorf("%v: %v", req.Spec, err)
 		}

@@ -12,31 +12,30 @@ import (
 )
 
 const (
-	// adoptEvery is how often a control node looks for reparents that one of release 0.1 has left in the middle.
-	adoptEvery = 5 * time.Second
-	// adoptTime bounds giving back what one of them took; what does not answer is tried again at the next look.
-	adoptTime = 15 * time.Second
-	// busyTime is how long to wait for a shard's lock: while another holds it, it is no business of ours.
-	busyTime = 500 * time.Millisecond
+	// adoptInterval is how often a control node checks for reparents that a release 0.1 node left unfinished.
+	adoptInterval = 5 * time.Second
+	// adoptTimeout limits the rollback of one such reparent. Unreachable agents are retried at the next check.
+	adoptTimeout = 15 * time.Second
+	// adoptLockTimeout limits the wait for the shard lock. If the lock is held, the shard is skipped.
+	adoptLockTimeout = 500 * time.Millisecond
 )
 
-// Adopter gives back what control nodes of release 0.1, which keep no journal, have left in the middle: they mark in the topology
-// that they are about to touch a shard's servers.
+// Adopter rolls back reparents that control nodes of release 0.1 left unfinished. Those nodes keep no journal, but write a marker to the topology before they change a shard's servers.
 type Adopter struct {
 	Topo   *topo.Topo
 	Agents survey.Agents
-	// Owner names this node to those who wait for a lock.
+	// Owner identifies this node as the lock holder.
 	Owner string
 	Log   *slog.Logger
 }
 
-// Run looks for marks until ctx ends.
+// Run calls Adopt periodically until ctx is done.
 func (a *Adopter) Run(ctx context.Context) {
-	tick := time.NewTicker(adoptEvery)
+	tick := time.NewTicker(adoptInterval)
 	defer tick.Stop()
 	for {
 		if err := a.Adopt(ctx); err != nil && ctx.Err() == nil {
-			a.Log.LogAttrs(ctx, slog.LevelDebug, "interrupted reparents of an older release cannot be looked at", slog.Any("error", err))
+			a.Log.LogAttrs(ctx, slog.LevelDebug, "failed to roll back interrupted reparents of an older release", slog.Any("error", err))
 		}
 		select {
 		case <-ctx.Done():
@@ -46,7 +45,7 @@ func (a *Adopter) Run(ctx context.Context) {
 	}
 }
 
-// Adopt ends every marked reparent whose control node is gone. One that is under way holds its shard's lock and is left alone.
+// Adopt cleans up every marked reparent whose control node is gone. A reparent that is still running holds the shard lock and is skipped.
 func (a *Adopter) Adopt(ctx context.Context) error {
 	marks, err := a.Topo.Reparents(ctx)
 	if err != nil {
@@ -60,11 +59,11 @@ func (a *Adopter) Adopt(ctx context.Context) error {
 }
 
 func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
-	wait, cancelWait := context.WithTimeout(ctx, busyTime)
+	wait, cancelWait := context.WithTimeout(ctx, adoptLockTimeout)
 	defer cancelWait()
 	lock, err := a.Topo.Lock(wait, topo.ShardLock(keyspace, shard), a.Owner, lockTTL)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil // somebody is at work
+		return nil // another operation holds the lock
 	}
 	if err != nil {
 		return err
@@ -72,23 +71,23 @@ func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
 	defer lock.Unlock()
 	held, done := lock.Context(ctx)
 	defer done()
-	work, cancel := context.WithTimeout(held, adoptTime)
+	work, cancel := context.WithTimeout(held, adoptTimeout)
 	defer cancel()
 	mark, err := a.marked(work, keyspace, shard)
 	if mark == nil {
-		return err // ended between the look and the lock
+		return err // it finished before the lock was acquired
 	}
-	seen, err := survey.Surveyor{Topo: a.Topo, Agents: a.Agents}.Records(work, keyspace, shard)
+	state, err := survey.Refresher{Topo: a.Topo, Agents: a.Agents}.Records(work, keyspace, shard)
 	switch {
 	case errors.Is(err, topo.ErrNotFound): // the shard was deleted
 	case err != nil:
 		return err
-	case seen.Record.GetTerm() == mark.GetTerm():
-		a.Log.Warn("a reparent of an older release was left in the middle; the old reign goes on", "shard", keyspace+"/"+shard,
+	case state.Record.GetTerm() == mark.GetTerm():
+		a.Log.Warn("rolling back an interrupted reparent of an older release; the old primary remains", "shard", keyspace+"/"+shard,
 			"term", mark.GetTerm(), "begun_by", mark.GetOwner(), "begun_at", mark.GetStartedAt().AsTime())
 		var errs []error
-		for alias := range seen.Tablets {
-			errs = append(errs, restoreOne(work, seen, alias))
+		for alias := range state.Tablets {
+			errs = append(errs, rollBackTablet(work, state, alias))
 		}
 		if err := errors.Join(errs...); err != nil {
 			return err
@@ -97,7 +96,7 @@ func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
 	return a.Topo.UnmarkReparent(work, keyspace, shard, lock.Cmp())
 }
 
-// marked returns the mark of a shard as it is now; nil if there is none.
+// marked returns the shard's current marker, or nil if there is none.
 func (a *Adopter) marked(ctx context.Context, keyspace, shard string) (*topov1.Reparent, error) {
 	marks, err := a.Topo.Reparents(ctx)
 	if err != nil {

@@ -12,10 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestAdopt: what a control node of an older release has left in the middle is given back once that is gone, and once all agents
-// answer.
+// TestAdopt checks that an older release's interrupted reparent is rolled back once its control node is gone and all agents respond.
 func TestAdopt(t *testing.T) {
-	f := newWorld(t, false)
+	f := newIdleFixture(t, false)
 	adopter := &reparent.Adopter{Topo: f.topo, Agents: f.deps.Agents, Owner: "test", Log: quiet}
 	marks := func() int {
 		list, err := f.topo.Reparents(t.Context())
@@ -29,22 +28,22 @@ func TestAdopt(t *testing.T) {
 	f.Do(a, (*orchtest.Server).Fence)
 	f.Do(b, (*orchtest.Server).StopReceiving)
 	must(t, adopter.Adopt(t.Context()))
-	if calls := f.Look(a).Calls; len(calls) != 0 || marks() != 1 {
-		t.Errorf("a reparent under way was disturbed: %v", calls)
+	if calls := f.Inspect(a).Calls; len(calls) != 0 || marks() != 1 {
+		t.Errorf("a running reparent was disturbed: %v", calls)
 	}
 	lock.Unlock()
 	f.Do(c, (*orchtest.Server).Mute)
 	if adopter.Adopt(t.Context()) == nil || marks() != 1 {
-		t.Error("it was finished without an answer of all")
+		t.Error("the rollback finished although an agent did not respond")
 	}
 	f.Do(c, (*orchtest.Server).Unmute)
 	must(t, adopter.Adopt(t.Context()))
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 	if marks() != 0 {
-		t.Error("the mark is left")
+		t.Error("the marker was not removed")
 	}
 
-	// After the swap the old reign is over: only the mark goes.
+	// After the swap the old term has ended, so only the marker is removed.
 	lock, err = f.topo.Lock(t.Context(), topo.ShardLock("shop", "0"), "at work", 5*time.Second)
 	must(t, err)
 	must(t, f.topo.MarkReparent(t.Context(), mark, lock.Cmp()))
@@ -53,9 +52,9 @@ func TestAdopt(t *testing.T) {
 		rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
 		return nil
 	}))
-	before := len(f.Look(a).Calls)
+	before := len(f.Inspect(a).Calls)
 	must(t, adopter.Adopt(t.Context()))
-	if calls := f.Look(a).Calls; len(calls) != before || marks() != 0 {
+	if calls := f.Inspect(a).Calls; len(calls) != before || marks() != 0 {
 		t.Errorf("servers were touched after the swap: %v", calls)
 	}
 }

@@ -20,22 +20,22 @@ import (
 	"connectrpc.com/connect"
 )
 
-// emergency are the steps that replace a primary which is lost.
-func (j *job) emergency() []run.Step {
+// emergencySteps returns the steps that replace a failed primary.
+func (j *job) emergencySteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: what the records forbid is refused before anybody is touched", ReadOnly: true},
+			Step: workflow.Step{Name: "survey", Changes: "nothing: checks the request against the topology records", ReadOnly: true},
 			Do:   j.checkEmergency,
 		},
 		{
 			Step: workflow.Step{
 				Name: "revoke", Urgent: true,
-				Changes: "the old primary can have no more commits acknowledged and is fenced or dead; replicas receive nothing of it; one is chosen",
+				Changes: "the old primary is fenced or dead and gets no more semi-sync ACKs, the replicas' receivers are stopped, and a candidate is selected",
 			},
-			Do: j.revoke, Undo: j.restore, Timeout: revokeTime + callTime,
+			Do: j.revoke, Undo: j.undoRevoke, Timeout: revokeTimeout + callTimeout,
 		},
 		{
-			Step: workflow.Step{Name: "catch up", Changes: "the new primary has applied all that it received, and fetched what only a replica has that may not reign", Urgent: true},
+			Step: workflow.Step{Name: "catch up", Changes: "the candidate applies its relay log and fetches any transactions that only a non-promotable replica has", Urgent: true},
 			Do:   j.catchUp,
 			Undo: j.undoCatchUp,
 		},
@@ -45,67 +45,67 @@ func (j *job) emergency() []run.Step {
 	}
 }
 
-// checkEmergency refuses what can be refused by the records alone.
+// checkEmergency rejects requests that the topology records alone show to be invalid.
 func (j *job) checkEmergency(ctx context.Context, _ *run.Work) error {
-	seen, err := j.records(ctx)
+	shard, err := j.records(ctx)
 	if err != nil {
 		return err
 	}
-	if seen.Record.GetTerm() == 0 || j.spec.GetNewPrimary() != "" && j.spec.GetNewPrimary() == seen.Record.GetPrimary() {
-		_, err = recovery.Emergency(seen.Shard, recovery.Evidence{}, j.spec.GetNewPrimary(), j.spec.GetForce())
-		return run.NeverHeals(err)
+	if shard.Record.GetTerm() == 0 || j.spec.GetNewPrimary() != "" && j.spec.GetNewPrimary() == shard.Record.GetPrimary() {
+		_, err = recovery.PlanEmergency(shard.Shard, recovery.Evidence{}, j.spec.GetNewPrimary(), j.spec.GetForce())
+		return run.Permanent(err)
 	}
 	return nil
 }
 
-// revoke ends the old reign and decides who follows.
+// revoke ends the old primary term and selects the new primary.
 func (j *job) revoke(ctx context.Context, w *run.Work) error {
-	seen, err := j.records(ctx)
+	shard, err := j.records(ctx)
 	if err != nil {
 		return err
 	}
-	r := newRevocation(j, w, seen)
-	r.ask(ctx)
-	if err := seen.Outdated(); err != nil {
-		return run.NeverHeals(err)
+	r := newRevocation(j, w, shard)
+	r.pollStatus(ctx)
+	if err := shard.CheckRecordCurrent(); err != nil {
+		return run.Permanent(err)
 	}
 	if w.Dry() {
-		return r.dry(ctx)
+		return r.dryRun(ctx)
 	}
-	// Whoever takes over from a node that died goes by what was seen then. A person may want a primary replaced that is well.
-	if j.spec.GetCause() != "" && recovery.Serves(r.seen.Tablets[r.old].Status, j.spec.GetTerm()).IsTrue() {
-		return errors.Join(run.NeverHeals(errcode.New(errcode.RefusedByState, r.old+" takes writes again, so nobody replaces it")),
-			w.Set(recovery.Needless, workflow.Text(r.old+" takes writes again")))
+	// A workflow resumed after a control node died may be based on outdated evidence. Operator requests skip this check, because an operator may want to replace a healthy primary.
+	if j.spec.GetCause() != "" && recovery.Serves(r.shard.Tablets[r.old].Status, j.spec.GetTerm()).IsTrue() {
+		return errors.Join(run.Permanent(errcode.New(errcode.RefusedByState, r.old+" accepts writes again, so no failover is needed")),
+			w.Set(recovery.FactUnneeded, workflow.Text(r.old+" accepts writes again")))
 	}
 	plan, proof, err := r.perform(ctx)
 	if err != nil {
-		return errors.Join(err, w.Set(recovery.Unheard, workflow.Texts(r.unheard())))
+		return errors.Join(err, w.Set(recovery.FactUnresponsive, workflow.Texts(r.unresponsive())))
 	}
-	var depends *int64
+	var leaseRevision *int64
 	switch proof {
 	case recovery.Dead:
-		depends = &r.leaseRevision
-	case recovery.Lapsed:
-		depends = new(int64)
+		leaseRevision = &r.leaseRevision
+	case recovery.LeaseExpired:
+		leaseRevision = new(int64)
 	}
-	if depends == nil {
+	if leaseRevision == nil {
 		err = w.Set(factLease, nil)
 	} else {
-		err = w.Set(factLease, workflow.Number(*depends))
+		err = w.Set(factLease, workflow.Number(*leaseRevision))
 	}
-	return errors.Join(err, chosen(w, plan), r.note(plan), w.Set(factInherits, workflow.Text(plan.Inherits.String())))
+	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan), w.Set(factPromotionPosition, workflow.Text(plan.PromotionPosition.String())))
 }
 
-// note writes down what the new primary has, for it to be applied before it reigns.
-func (r *revocation) note(p recovery.Plan) error {
-	has := r.seen.Tablets[p.New].Whole(r.ev.Stopped[p.New])
-	if !has.Known() {
-		return r.w.Set(factReceived, nil) // by force
+// recordReceived stores the position that the candidate must apply before it is promoted.
+func (r *revocation) recordReceived(p recovery.Plan) error {
+	reported := r.shard.Tablets[p.New].CombinedPosition(r.ev.Stopped[p.New])
+	if !reported.Known() {
+		return r.w.Set(factReceived, nil) // possible only with force
 	}
-	return r.w.Set(factReceived, workflow.Text(has.String()))
+	return r.w.Set(factReceived, workflow.Text(reported.String()))
 }
 
-// revokeAgain makes sure, where another node may have come in between, that all is still as it was when the choice was made.
+// revokeAgain repeats the revocation on a retry and verifies that it selects the same candidate. Another control node may have changed the shard in between.
 func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
 	if w.Attempt() == 1 {
 		return nil
@@ -122,77 +122,75 @@ func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if now != before {
-		return errors.Join(fmt.Errorf("%s was chosen to reign, and by now it should be %s", before, now), w.Set(factNew, workflow.Text(before)))
+		return errors.Join(fmt.Errorf("%s was selected for promotion, but the best candidate is now %s", before, now), w.Set(factNew, workflow.Text(before)))
 	}
 	return j.catchUp(ctx, w)
 }
 
-// catchUp lets the new primary apply what it has received, and fetch what a replica has that may not reign. It may be repeated.
+// catchUp has the candidate apply its relay log, or fetch missing transactions from a non-promotable replica. It is idempotent.
 func (j *job) catchUp(ctx context.Context, w *run.Work) error {
-	next, seen, err := j.wanted(ctx, w)
+	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
 		return err
 	}
 	from, ok := w.Facts().Text(factCatchUp)
 	if !ok {
-		return unanswered(w, j.apply(ctx, w, seen, next), next)
+		return recordUnresponsive(w, j.apply(ctx, w, shard, next), next)
 	}
-	if _, there := seen.Tablets[from]; !there {
-		return run.NeverHeals(fmt.Errorf("tablet %s is registered no longer, and %s lacks what it has", from, next))
+	if _, registered := shard.Tablets[from]; !registered {
+		return run.Permanent(fmt.Errorf("tablet %s is no longer registered, but %s needs its transactions", from, next))
 	}
-	err = w.Act(ctx, next, "fetch from "+from+" what it lacks", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+	err = w.Act(ctx, next, "catch up from "+from+" before promotion", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		return j.fetch(ctx, seen, next, from)
+		return j.fetch(ctx, shard, next, from)
 	})
-	return unanswered(w, err, next, from)
+	return recordUnresponsive(w, err, next, from)
 }
 
-// unanswered returns err, and notes replicas as unheard if it is that of a call of one of their agents.
-func unanswered(w *run.Work, err error, replicas ...string) error {
-	if _, ofCall := errors.AsType[*connect.Error](err); !ofCall {
+// recordUnresponsive returns err. If err is an RPC error, it also records the given replicas as unresponsive.
+func recordUnresponsive(w *run.Work, err error, replicas ...string) error {
+	if _, isRPC := errors.AsType[*connect.Error](err); !isRPC {
 		return err
 	}
-	return errors.Join(err, w.Set(recovery.Unheard, workflow.Texts(replicas)))
+	return errors.Join(err, w.Set(recovery.FactUnresponsive, workflow.Texts(replicas)))
 }
 
-// apply lets the new primary apply all that it has received before the record names it: from then on gateways read there what must not
-// be old, and a MariaDB server that is restarted has lost what it has not applied. One that is far behind holds up nobody for
-// longer than applyTime, but it must still have everything.
-func (j *job) apply(ctx context.Context, w *run.Work, seen *survey.Shard, next string) error {
+// apply waits for the candidate to apply its relay log before the shard record names it. Gateways then send it reads that must be current, and MariaDB loses its unapplied relay log on restart. After applyTimeout the reparent proceeds anyway, provided that the candidate still has all transactions.
+func (j *job) apply(ctx context.Context, w *run.Work, shard *survey.Shard, next string) error {
 	position, known := w.Facts().Text(factReceived)
-	if _, there := seen.Tablets[next]; !there || !known {
-		return nil // by force, or the change of the record refuses it
+	if _, registered := shard.Tablets[next]; !registered || !known {
+		return nil // forced, or the record swap will reject it
 	}
-	return w.Act(ctx, next, "apply what it has received", func(ctx context.Context) error {
-		waiting, cancel := context.WithTimeout(ctx, applyTime)
+	return w.Act(ctx, next, "apply the relay log", func(ctx context.Context) error {
+		waitCtx, cancel := context.WithTimeout(ctx, applyTimeout)
 		defer cancel()
-		late := reach(waiting, seen, next, position)
-		if late == nil || ctx.Err() != nil {
-			return late
+		waitErr := waitForPosition(waitCtx, shard, next, position)
+		if waitErr == nil || ctx.Err() != nil {
+			return waitErr
 		}
-		if why := stuck(ctx, seen, next); why != "" {
-			return run.NeverHeals(fmt.Errorf("%s has received more than others and can't apply it: %s. Mend it there (`pelorus tablet show %s`), or let another reign and lose what only it has: `pelorus reparent emergency --force --new-primary`", next, why, next))
+		if why := applierStopReason(ctx, shard, next); why != "" {
+			return run.Permanent(fmt.Errorf("%s is the most advanced replica but cannot apply its relay log: %s; repair it (see \"pelorus tablet show %s\"), or promote another with \"pelorus reparent emergency --force --new-primary\" and lose the transactions that only it has", next, why, next))
 		}
-		has, err := seen.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+		reported, err := shard.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 		if err != nil {
-			return errors.Join(late, err)
+			return errors.Join(waitErr, err)
 		}
-		t := seen.Tablets[next]
-		had := t.Whole(recovery.Received{Received: &position, Applied: &position})
-		switch gtid.Compare(t.Whole(recovery.Received{Received: has.Msg.Received, Applied: has.Msg.Applied}), had) {
+		t := shard.Tablets[next]
+		required := t.CombinedPosition(recovery.ReportedPosition{Received: &position, Applied: &position})
+		switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{Received: reported.Msg.Received, Applied: reported.Msg.Applied}), required) {
 		case gtid.Equal, gtid.Ahead:
 		default:
-			return run.NeverHeals(fmt.Errorf("%s no longer has what it had received: %w", next, late))
+			return run.Permanent(fmt.Errorf("%s no longer has the transactions that it had received: %w", next, waitErr))
 		}
-		w.Note(next, "it is far behind, and reigns before it has applied all that it has received")
+		w.Note(next, "it is far behind and is promoted before it has applied its whole relay log")
 		return nil
 	})
 }
 
-// stuck says why a replica's applier has stopped, if an error has ended it that does not pass.
-func stuck(ctx context.Context, seen *survey.Shard, alias string) string {
-	resp, err := seen.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+// applierStopReason returns why a replica's applier has stopped permanently, or "" if it has not.
+func applierStopReason(ctx context.Context, shard *survey.Shard, alias string) string {
+	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return ""
 	}
@@ -201,38 +199,38 @@ func stuck(ctx context.Context, seen *survey.Shard, alias string) string {
 		return ""
 	}
 	switch flavor.ApplierFailure(r.GetLastSqlErrno()) {
-	case flavor.NoFailure, flavor.Passing:
+	case flavor.NoFailure, flavor.Transient:
 		if resp.Msg.GetStatus().GetServer().GetFlavor() == "mariadb" {
-			return "its applier has stopped, and MariaDB throws away what it has received when that is started while the receiver is stopped"
+			return "its applier has stopped, and MariaDB discards the relay log if the applier is started while the receiver is stopped"
 		}
 		return ""
 	}
 	return fmt.Sprintf("error %d: %.300s", r.GetLastSqlErrno(), r.GetLastSqlError())
 }
 
-// undoCatchUp points the replica that was to reign at the old primary again. If that is dead its agent goes on trying.
+// undoCatchUp points the candidate back at the old primary. If that is dead, the candidate's agent keeps retrying.
 func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	next, _ := w.Facts().Text(factNew)
 	if _, ok := w.Facts().Text(factCatchUp); !ok {
 		return nil
 	}
-	seen, err := j.surveyor().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
+	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	old := seen.Record.GetPrimary()
-	source, there := seen.Tablets[old]
-	if _, ok := seen.Tablets[next]; !ok || !there || seen.Record.GetTerm() != j.spec.GetTerm() {
+	old := shard.Record.GetPrimary()
+	source, registered := shard.Tablets[old]
+	if _, ok := shard.Tablets[next]; !ok || !registered || shard.Record.GetTerm() != j.spec.GetTerm() {
 		return nil
 	}
-	acks := slices.Contains(durability.Ackers(seen.Keyspace, records(seen), old), next)
-	err = w.Act(ctx, next, "follow "+old+" again", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+	acks := slices.Contains(durability.Ackers(shard.Keyspace, records(shard), old), next)
+	err = w.Act(ctx, next, "replicate from "+old+" again", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		_, err := seen.Agent(next).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+		_, err := shard.Agent(next).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
 			Term: j.spec.Term, SourceAlias: &old, Host: source.Record.Host, Port: source.Record.MysqlPort, Acks: &acks,
 		}))
 		return err
@@ -243,28 +241,28 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	return nil
 }
 
-// fetch makes a replica follow another until it has all that the other has received, and cuts it off again.
-func (j *job) fetch(ctx context.Context, seen *survey.Shard, next, from string) error {
-	has, err := seen.Agent(from).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+// fetch makes next replicate from the tablet from until it has everything that tablet received. It then stops the receiver of next again.
+func (j *job) fetch(ctx context.Context, shard *survey.Shard, next, from string) error {
+	reported, err := shard.Agent(from).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
-	whole := seen.Tablets[from].Whole(recovery.Received{Received: has.Msg.Received, Applied: has.Msg.Applied})
-	if !whole.Known() {
-		return errcode.New(errcode.EvidenceMissing, "what "+from+" has received")
+	combined := shard.Tablets[from].CombinedPosition(recovery.ReportedPosition{Received: reported.Msg.Received, Applied: reported.Msg.Applied})
+	if !combined.Known() {
+		return errcode.New(errcode.EvidenceMissing, "which transactions "+from+" has received")
 	}
-	if err := reach(ctx, seen, from, whole.String()); err != nil {
+	if err := waitForPosition(ctx, shard, from, combined.String()); err != nil {
 		return err
 	}
-	source, acks := seen.Tablets[from].Record, false
-	if _, err := seen.Agent(next).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+	source, acks := shard.Tablets[from].Record, false
+	if _, err := shard.Agent(next).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
 		Term: j.spec.Term, SourceAlias: &from, Host: source.Host, Port: source.MysqlPort, Acks: &acks,
 	})); err != nil {
 		return err
 	}
-	if err := reach(ctx, seen, next, whole.String()); err != nil {
+	if err := waitForPosition(ctx, shard, next, combined.String()); err != nil {
 		return err
 	}
-	_, err = seen.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+	_, err = shard.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	return err
 }

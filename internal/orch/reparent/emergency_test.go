@@ -30,15 +30,15 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// fails makes a call of an agent fail for a reason that says nothing of its server.
-func fails(call string) func(*orchtest.Server) {
+// failRPC makes an RPC fail with an error that implies nothing about the server.
+func failRPC(call string) func(*orchtest.Server) {
 	return func(s *orchtest.Server) { s.Fail(call, connect.NewError(connect.CodeInternal, errors.New("boom"))) }
 }
 
-// dies ends a tablet's server and agent; their host lives.
-func dies(s *orchtest.Server) { s.Kill(); s.Close() }
+// killProcesses stops a tablet's server and agent. The host stays up.
+func killProcesses(s *orchtest.Server) { s.Kill(); s.Close() }
 
-// readOnlyTablet makes a tablet one that neither reigns nor acknowledges.
+// readOnlyTablet sets a tablet's type to RDONLY, so that it is not promotable and sends no ACKs.
 func (f *fixture) readOnlyTablet(alias string) {
 	f.t.Helper()
 	f.retype(alias, topov1.TabletType_TABLET_TYPE_RDONLY)
@@ -52,7 +52,7 @@ func (f *fixture) retype(alias string, to topov1.TabletType) {
 	}))
 }
 
-// noted says whether a step has noted something of a target.
+// noted reports whether a step recorded a detail containing text for target.
 func noted(w *workflowv1.Workflow, target, text string) bool {
 	for _, s := range w.GetOperation().GetSteps() {
 		if slices.ContainsFunc(s.GetParts(), func(p *workflowv1.Part) bool { return p.GetTarget() == target && strings.Contains(p.GetDetail(), text) }) {
@@ -64,7 +64,7 @@ func noted(w *workflowv1.Workflow, target, text string) bool {
 
 func TestEmergencyDeadServer(t *testing.T) {
 	f := newFixture(t, false)
-	f.hold(a, 1) // its agent lives
+	f.holdLease(a, 1) // its agent is still running
 	// c has received more than b.
 	f.Do(b, (*orchtest.Server).StopReceiving)
 	f.Do(a, (*orchtest.Server).Write)
@@ -75,12 +75,12 @@ func TestEmergencyDeadServer(t *testing.T) {
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
 	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("it took %v, and the death was certain", took)
+		t.Errorf("took %v although the server was confirmed dead", took)
 	}
-	f.wantReign(c, 2, a)
+	f.wantPrimary(c, 2, a)
 }
 
-// TestEmergencyBusyAgent: a replica that has most reigns although its agent was busy when all were asked how they are.
+// TestEmergencyBusyAgent checks that the most advanced replica is promoted even if its agent missed the first status poll.
 func TestEmergencyBusyAgent(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(b, (*orchtest.Server).StopReceiving)
@@ -95,61 +95,61 @@ func TestEmergencyBusyAgent(t *testing.T) {
 	_, err := f.perform(reparent.Emergency, nil)
 	asked.Wait()
 	must(t, err)
-	f.wantReign(c, 2, a)
+	f.wantPrimary(c, 2, a)
 }
 
 func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, fails("StopReceiver"))
+	f.Do(c, failRPC("StopReceiver"))
 	w, err := f.perform(reparent.Emergency, nil)
 	wantCode(t, err, errcode.EvidenceMissing)
-	if unheard, _ := workflow.Facts(w.GetFacts()).Texts(recovery.Unheard); !slices.Equal(unheard, []string{c}) {
-		t.Errorf("%v are on record as unheard, want %s", unheard, c)
+	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); !slices.Equal(unresponsive, []string{c}) {
+		t.Errorf("recorded %v as unresponsive, want %s", unresponsive, c)
 	}
-	if v := f.Look(b); !v.Receiver || v.Source != a {
+	if v := f.Inspect(b); !v.Receiver || v.Source != a {
 		t.Errorf("a refused emergency reparent left a receiver stopped: %+v", v)
 	}
-	if v := f.Look(a); v.Demoted != 0 {
-		t.Errorf("a refused emergency reparent left the primary without its reign: %+v", v)
+	if v := f.Inspect(a); v.Demoted != 0 {
+		t.Errorf("a refused emergency reparent left the primary demoted: %+v", v)
 	}
 	w, err = f.perform(reparent.Emergency, force)
 	must(t, err)
-	f.wantReign(b, 2, a)
+	f.wantPrimary(b, 2, a)
 	if !noted(w, b, c) {
 		t.Errorf("force is not noted: %v", w.GetOperation())
 	}
 }
 
-// TestEmergencyLosesTheChosen: it is on record who went away after it was chosen, so that its return is news.
-func TestEmergencyLosesTheChosen(t *testing.T) {
+// TestEmergencyRecordsUnresponsiveCandidate checks that a candidate that fails after selection is recorded, so that its return counts as new evidence.
+func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
 	f := newFixture(t, false)
 	f.readOnlyTablet(c)
 	f.Do(b, (*orchtest.Server).StopReceiving)
 	f.Do(a, (*orchtest.Server).Write)
 	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(b, fails("WaitPosition"))
+	f.Do(b, failRPC("WaitPosition"))
 	w, err := f.perform(reparent.Emergency, nil)
-	if unheard, _ := workflow.Facts(w.GetFacts()).Texts(recovery.Unheard); err == nil || !slices.Contains(unheard, b) {
-		t.Errorf("%v are on record as unheard, want %s: %v", unheard, b, err)
+	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); err == nil || !slices.Contains(unresponsive, b) {
+		t.Errorf("recorded %v as unresponsive, want %s: %v", unresponsive, b, err)
 	}
 }
 
-// TestInheritance: the record of a reign says with what it begins, also where that was fetched from another replica.
-func TestInheritance(t *testing.T) {
+// TestPromotionPositionRecorded checks that the shard record has the promotion position, including transactions fetched from another replica.
+func TestPromotionPositionRecorded(t *testing.T) {
 	f := newFixture(t, false)
 	want := func(term uint64, alias string) {
 		t.Helper()
-		seen, err := survey.Surveyor{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
+		shard, err := survey.Refresher{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
 		must(t, err)
-		seen.Ask(t.Context(), survey.Patience)
-		has := seen.Tablets[alias].Executed()
+		shard.Poll(t.Context(), survey.StatusTimeout)
+		has := shard.Tablets[alias].Executed()
 		if got := f.record().GetInheritance(); has.Empty() || got.GetTerm() != term || got.GetPosition() != has.String() {
-			t.Errorf("the record says %v, want term %d and %s", got, term, has)
+			t.Errorf("promotion position = %v, want term %d and %s", got, term, has)
 		}
 	}
 	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("it stays where it has ended")) })
+	f.Do(a, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
 	_, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
 	want(2, a)
@@ -159,30 +159,30 @@ func TestInheritance(t *testing.T) {
 	f.Do(b, (*orchtest.Server).StopReceiving)
 	f.Do(a, (*orchtest.Server).Write)
 	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("it stays where it has ended")) })
+	f.Do(c, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
 	want(2, c)
 }
 
-// TestSuccessorDies: a new primary whose processes die before it is open is not waited for, since the shard's next recovery would wait too.
+// TestSuccessorDies checks that the workflow does not wait for a new primary that dies during promotion, which would delay the next recovery.
 func TestSuccessorDies(t *testing.T) {
 	f := newFixture(t, false)
-	f.Do(a, dies)
+	f.Do(a, killProcesses)
 	f.Do(b, func(s *orchtest.Server) { s.Hang("Promote", true) })
 	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, to(b)))
 	must(t, err)
 	f.Await(t, b, "Promote")
-	f.Do(b, dies)
+	f.Do(b, killProcesses)
 	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); !strings.Contains(why, "nobody listens") {
-		t.Errorf("it has ended with %q", why)
+	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !strings.Contains(why, "refuse connections") {
+		t.Errorf("reason = %q", why)
 	}
 }
 
-// TestEmergencyBesideRestore: a replica whose server is down because it is being restored neither holds an emergency up nor fails it.
-func TestEmergencyBesideRestore(t *testing.T) {
+// TestEmergencyIgnoresRestoringReplica checks that a replica that is down for a restore neither delays nor fails an emergency reparent.
+func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
 	f := newFixture(t, false)
 	policy := topov1.Durability_DURABILITY_SEMI_SYNC
 	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
@@ -191,56 +191,56 @@ func TestEmergencyBesideRestore(t *testing.T) {
 	f.Do(a, (*orchtest.Server).Kill)
 	_, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a, c)
+	f.wantPrimary(b, 2, a, c)
 }
 
-// TestEmergencyNeedless: what was begun for a lost primary replaces none that takes writes again, as when another node goes on with it.
-func TestEmergencyNeedless(t *testing.T) {
+// TestEmergencyUnneeded checks that an automatic failover, such as one resumed by another node, does not replace a primary that accepts writes again.
+func TestEmergencyUnneeded(t *testing.T) {
 	f := newFixture(t, false)
 	w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Cause = proto.String(string(analysis.PrimaryServerDead)) })
 	wantCode(t, err, errcode.RefusedByState)
-	f.wantReign(a, 1)
-	if _, ok := w.GetFacts()[recovery.Needless]; !ok || slices.Contains(f.Look(a).Calls, "Demote") {
-		t.Errorf("the primary got %v, and the workflow leaves %v", f.Look(a).Calls, w.GetFacts())
+	f.wantPrimary(a, 1)
+	if _, ok := w.GetFacts()[recovery.FactUnneeded]; !ok || slices.Contains(f.Inspect(a).Calls, "Demote") {
+		t.Errorf("calls to the primary: %v, workflow facts: %v", f.Inspect(a).Calls, w.GetFacts())
 	}
 }
 
-// TestEmergencyWithoutAgent: a server that is well and has lost its agent is closed before anybody stops acknowledging its commits.
+// TestEmergencyWithoutAgent checks that a healthy server without an agent is fenced before the replicas stop sending ACKs.
 func TestEmergencyWithoutAgent(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, (*orchtest.Server).Close)
 	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Cause = proto.String(string(analysis.PrimaryAgentDead)) })
 	must(t, err)
-	f.wantReign(b, 2, a)
-	calls := f.Look(b).Calls
-	if closed := slices.Index(calls, "FenceServer"); closed < 0 || closed > slices.Index(calls, "StopReceiver") {
+	f.wantPrimary(b, 2, a)
+	calls := f.Inspect(b).Calls
+	if fenced := slices.Index(calls, "FenceServer"); fenced < 0 || fenced > slices.Index(calls, "StopReceiver") {
 		t.Errorf("the calls were %v", calls)
 	}
 }
 
-// TestRestoreBesideTheTopology: a primary gets its reign back though the topology is slow.
-func TestRestoreBesideTheTopology(t *testing.T) {
+// TestRollbackWithSlowTopology checks that the old primary is reinstated even if the topology is slow.
+func TestRollbackWithSlowTopology(t *testing.T) {
 	f := newFixture(t, false)
-	f.store.barred = true
+	f.store.hangLeaseUnblock = true
 	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, fails("StopReceiver"))
+	f.Do(c, failRPC("StopReceiver"))
 	_, err := f.perform(reparent.Emergency, nil)
 	wantCode(t, err, errcode.EvidenceMissing)
-	if v := f.Look(a); v.Demoted != 0 || !f.Look(b).Receiver {
-		t.Errorf("the primary is left as %+v, a replica as %+v", v, f.Look(b))
+	if v := f.Inspect(a); v.Demoted != 0 || !f.Inspect(b).Receiver {
+		t.Errorf("the primary is left as %+v, a replica as %+v", v, f.Inspect(b))
 	}
 }
 
-// One acknowledger is silent, and the old primary itself says where it ended: enough.
+// TestEmergencyFencesALivePrimary checks that the old primary's final position makes up for an unresponsive semi-sync replica.
 func TestEmergencyFencesALivePrimary(t *testing.T) {
 	f := newFixture(t, false)
-	f.Do(c, fails("StopReceiver"))
+	f.Do(c, failRPC("StopReceiver"))
 	_, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2)
+	f.wantPrimary(b, 2)
 }
 
-func TestEmergencyPassesOverErrant(t *testing.T) {
+func TestEmergencySkipsErrant(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(b, (*orchtest.Server).Write)
 	f.Do(a, (*orchtest.Server).Kill)
@@ -248,113 +248,111 @@ func TestEmergencyPassesOverErrant(t *testing.T) {
 	wantCode(t, err, errcode.RefusedByState)
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(c, 2, a)
+	f.wantPrimary(c, 2, a)
 }
 
-// A tablet whose word is not needed is not waited for, however slow it is.
-func TestEmergencyHeldUpByNobody(t *testing.T) {
-	f := newWorld(t, false)
-	f.deps.FollowTime = 0 // as control nodes have it
-	f.work(t)
+// TestEmergencySkipsSlowNonAcker checks that the reparent does not wait for a tablet whose position it does not need.
+func TestEmergencySkipsSlowNonAcker(t *testing.T) {
+	f := newIdleFixture(t, false)
+	f.deps.RepointTimeout = 0 // use the production default
+	f.startRunner(t)
 	f.readOnlyTablet(c)
 	f.Do(c, func(s *orchtest.Server) { s.Hang("StopReceiver", true); s.Hang("SetSource", true) })
 	f.Do(a, (*orchtest.Server).Kill)
 	began := time.Now()
 	_, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a, c)
+	f.wantPrimary(b, 2, a, c)
 	if took := time.Since(began); took > 8*time.Second {
-		t.Errorf("it took %v: a slow tablet held it up", took)
+		t.Errorf("took %v because of a slow tablet", took)
 	}
 }
 
-// A server and an agent that nobody listens at are dead: their lease is not waited for.
+// TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the server and the agent refuse connections.
 func TestEmergencyDeadHostProcesses(t *testing.T) {
 	f := newFixture(t, false)
-	f.hold(a, 1)
-	f.Do(a, dies)
+	f.holdLease(a, 1)
+	f.Do(a, killProcesses)
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !noted(w, a, "nobody listens") {
-		t.Errorf("that it is dead is not noted: %v", w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !noted(w, a, "refuse connections") {
+		t.Errorf("the dead primary is not noted: %v", w.GetOperation())
 	}
 }
 
-// A primary whose host does not even answer a knock is not asked how its server is, which would only take time.
-func TestEmergencyHostCutOff(t *testing.T) {
+// TestEmergencyHostPartitioned checks that no time is spent polling a primary whose host does not respond to TCP connections.
+func TestEmergencyHostPartitioned(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.Hang("GetFullStatus", true); s.Hang("Demote", true) })
 	rec, _, err := f.topo.Tablet(t.Context(), "shop", "0", a)
 	must(t, err)
 	for _, port := range []uint32{rec.GetAgentPort(), rec.GetMysqlPort()} {
-		f.cut[net.JoinHostPort(rec.GetHost(), strconv.FormatUint(uint64(port), 10))] = true
+		f.partitioned[net.JoinHostPort(rec.GetHost(), strconv.FormatUint(uint64(port), 10))] = true
 	}
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if calls := f.Look(a).Calls; slices.Contains(calls, "GetFullStatus") {
-		t.Errorf("a host that does not answer was asked: %v", calls)
+	f.wantPrimary(b, 2, a)
+	if calls := f.Inspect(a).Calls; slices.Contains(calls, "GetFullStatus") {
+		t.Errorf("an unreachable host was polled: %v", calls)
 	}
 }
 
-// TestEmergencySilentPrimary: nothing is heard of the old primary, so it may reign for as long as its lease and the promises of
-// others say.
+// TestEmergencySilentPrimary checks that a silent primary is replaced only after its lease and all lease grants have expired.
 func TestEmergencySilentPrimary(t *testing.T) {
 	f := newFixture(t, false)
-	end := f.hold(a, 1)
+	end := f.holdLease(a, 1)
 	f.Do(a, (*orchtest.Server).Mute)
-	f.Do(b, func(s *orchtest.Server) { s.Promise(time.Second) })
+	f.Do(b, func(s *orchtest.Server) { s.SetLeaseGrant(time.Second) })
 	began := time.Now()
 	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil))
 	must(t, err)
 	f.Await(t, b, "StopReceiver")
 	f.Await(t, c, "StopReceiver")
-	f.Await(t, b, "FenceServer") // nobody can tell whether that is enough
+	f.Await(t, b, "FenceServer") // remote fencing alone is no proof
 	if rec := f.record(); rec.GetTerm() != 1 {
 		t.Errorf("the record was changed while the lease was held: %v", rec)
 	}
 	end()
 	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	f.wantReign(b, 2, a)
+	f.wantPrimary(b, 2, a)
 	if since := f.record().GetPrimarySince().AsTime().Sub(began); since < time.Second {
-		t.Errorf("another reigns after %v, and a tablet has said in the meantime that it was bound for a second: %v", since, w.GetOperation())
+		t.Errorf("promoted after %v, before a one-second lease grant expired: %v", since, w.GetOperation())
 	}
 }
 
-// older makes a tablet's agent one of 0.1, which knows no leases and gives no promises.
-func (f *fixture) older(alias string) {
+// downgradeAgent simulates an agent of release 0.1, which supports neither leases nor lease grants.
+func (f *fixture) downgradeAgent(alias string) {
 	f.t.Helper()
 	f.Do(alias, func(s *orchtest.Server) { s.Record.Leases = nil })
 	must(f.t, f.topo.UpdateTablet(f.t.Context(), alias, func(rec *topov1.Tablet) error { rec.Leases = nil; return nil }))
 }
 
-// TestEmergencySilentOlderPrimary: a primary whose agent never held a lease may reign on without one. Only a person can know better.
+// TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support requires force.
 func TestEmergencySilentOlderPrimary(t *testing.T) {
 	f := newFixture(t, false)
-	f.older(a)
+	f.downgradeAgent(a)
 	f.Do(a, (*orchtest.Server).Mute)
 	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(4 * time.Second) })
 	if err == nil {
-		t.Fatal("another reigns beside it")
+		t.Fatal("promoted a replica while the old primary may still be writable")
 	}
 	if rec := f.record(); rec.GetTerm() != 1 {
 		t.Errorf("the record was changed: %v", rec)
 	}
 	_, err = f.perform(reparent.Emergency, force)
 	must(t, err)
-	f.wantReign(b, 2, a)
+	f.wantPrimary(b, 2, a)
 }
 
-// TestEmergencyReceiverOfOlderReplica: a silent primary may count on a replica whose receiver could not be stopped, unless its agent is asked for its
-// word.
+// TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent primary may still count it as a voter, unless the replica's agent supports lease grants.
 func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
 	for _, older := range []bool{false, true} {
 		f := newFixture(t, false)
 		f.readOnlyTablet(c)
 		if older {
-			f.older(c)
+			f.downgradeAgent(c)
 		}
 		f.Do(c, func(s *orchtest.Server) {
 			s.Fail("StopReceiver", connect.NewError(connect.CodeUnavailable, errors.New("its server is busy")))
@@ -367,35 +365,35 @@ func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
 	}
 }
 
-// TestEmergencySilentAgent: an agent that stands still holds no lease and has closed nothing, which its server's greeting tells.
+// TestEmergencySilentAgent covers a paused agent, which has lost its lease but has not fenced its server. The server's handshake reveals this.
 func TestEmergencySilentAgent(t *testing.T) {
-	f := newWorld(t, false)
-	f.deps.Greets = func(context.Context, string) bool { return true }
+	f := newIdleFixture(t, false)
+	f.deps.SendsHandshake = func(context.Context, string) bool { return true }
 	policy := topov1.Durability_DURABILITY_NONE
 	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
-	f.work(t)
+	f.startRunner(t)
 	f.Do(a, (*orchtest.Server).Mute)
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !f.Look(a).ReadOnly || !noted(w, a, "has closed its server") {
-		t.Errorf("the old primary is %+v: %v", f.Look(a), w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !f.Inspect(a).ReadOnly || !noted(w, a, "has fenced its server") {
+		t.Errorf("the old primary is %+v: %v", f.Inspect(a), w.GetOperation())
 	}
 }
 
-// TestEmergencyGreetsLate: a server that stood still at the knock, and is back before the lease has ended, has to be closed too.
-func TestEmergencyGreetsLate(t *testing.T) {
-	f := newWorld(t, false)
-	var knocks atomic.Int32
-	f.deps.Greets = func(context.Context, string) bool { return knocks.Add(1) > 1 }
+// TestEmergencyLateHandshake checks that a server that misses the first probe but returns before the lease expires is also fenced.
+func TestEmergencyLateHandshake(t *testing.T) {
+	f := newIdleFixture(t, false)
+	var probes atomic.Int32
+	f.deps.SendsHandshake = func(context.Context, string) bool { return probes.Add(1) > 1 }
 	f.deps.Fence = nil
 	policy := topov1.Durability_DURABILITY_NONE
 	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
-	f.work(t)
-	end := f.hold(a, 1)
+	f.startRunner(t)
+	end := f.holdLease(a, 1)
 	f.Do(a, (*orchtest.Server).Mute)
-	f.Do(b, fails("FenceServer"))
-	f.Do(c, fails("FenceServer"))
+	f.Do(b, failRPC("FenceServer"))
+	f.Do(c, failRPC("FenceServer"))
 	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil))
 	must(t, err)
 	for range 3 {
@@ -408,21 +406,21 @@ func TestEmergencyGreetsLate(t *testing.T) {
 	f.Do(b, func(s *orchtest.Server) { s.Fail("FenceServer", nil) })
 	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !noted(w, a, "has closed its server") {
-		t.Errorf("another reigns, and nobody has closed the old primary: %v", w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !noted(w, a, "has fenced its server") {
+		t.Errorf("promoted a replica without fencing the old primary: %v", w.GetOperation())
 	}
 }
 
-// TestGreets: a server that sends something is there; one that only takes the connection, and one that is not there, are not.
-func TestGreets(t *testing.T) {
+// TestSendsHandshake checks that only a server that sends data counts as alive.
+func TestSendsHandshake(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer l.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	if reparent.Greets(ctx, l.Addr().String()) {
-		t.Error("one that stands still greets")
+	if reparent.SendsHandshake(ctx, l.Addr().String()) {
+		t.Error("got true for a paused server")
 	}
 	go func() {
 		for {
@@ -436,16 +434,16 @@ func TestGreets(t *testing.T) {
 	}()
 	ctx, cancel = context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	if !reparent.Greets(ctx, l.Addr().String()) {
-		t.Error("one that lives does not greet")
+	if !reparent.SendsHandshake(ctx, l.Addr().String()) {
+		t.Error("got false for a running server")
 	}
 	l.Close()
-	if reparent.Greets(ctx, l.Addr().String()) {
-		t.Error("nobody greets")
+	if reparent.SendsHandshake(ctx, l.Addr().String()) {
+		t.Error("got true for a closed port")
 	}
 }
 
-// TestEmergencyIsolatedPrimary: an agent that renews its lease, and that nobody reaches, has it taken away, and does not get it again.
+// TestEmergencyIsolatedPrimary checks that the lease of an unreachable agent that keeps renewing it is revoked and cannot be reacquired.
 func TestEmergencyIsolatedPrimary(t *testing.T) {
 	f := newFixture(t, false)
 	const ttl = time.Second
@@ -465,144 +463,141 @@ func TestEmergencyIsolatedPrimary(t *testing.T) {
 	f.Do(a, (*orchtest.Server).Mute)
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !noted(w, a, "take its lease away") {
-		t.Errorf("it is not on record: %v", w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !noted(w, a, "revoke its lease") {
+		t.Errorf("the revocation is not noted: %v", w.GetOperation())
 	}
 	if since := f.record().GetPrimarySince().AsTime().Sub(<-lost); since < ttl*8/10 { // it was lost up to a tick earlier
-		t.Errorf("another reigns %v after the lease was taken away, which binds for %v", since, ttl)
+		t.Errorf("promoted %v after revoking a lease that is valid for %v", since, ttl)
 	}
 }
 
-// TestEmergencyAfterTakingAway: a node that goes on where another has taken the lease away, and died, knows for how long it binds. If it fails the lease is
-// given again.
-func TestEmergencyAfterTakingAway(t *testing.T) {
+// TestEmergencyResumesAfterLeaseRevocation checks that a node waits out a lease that another node revoked before it died. If the reparent fails, the lease can be acquired again.
+func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 	for _, ttl := range []time.Duration{2 * time.Second, time.Minute} {
 		t.Run(ttl.String(), func(t *testing.T) {
 			f := newFixture(t, false)
 			_, err := f.acquire(a, 1, ttl)
 			must(t, err)
 			f.Do(a, (*orchtest.Server).Mute)
-			bar, err := f.topo.Grant(t.Context(), time.Minute)
+			blockLease, err := f.topo.Grant(t.Context(), time.Minute)
 			must(t, err)
-			must(t, f.topo.TakeLeaseAway(context.WithoutCancel(t.Context()), "shop", "0", 1, bar))
-			if _, err = f.acquire(a, 1, ttl); !errors.Is(err, topo.ErrEnding) {
-				t.Errorf("it is given again: %v", err)
+			must(t, f.topo.RevokePrimaryLease(context.WithoutCancel(t.Context()), "shop", "0", 1, blockLease))
+			if _, err = f.acquire(a, 1, ttl); !errors.Is(err, topo.ErrLeaseRevoked) {
+				t.Errorf("want the revoked lease to be blocked, got %v", err)
 			}
 			began := time.Now()
 			_, err = f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(3 * time.Second) })
 			if ttl == time.Minute {
 				if err == nil {
-					t.Error("another reigns while the lease binds")
+					t.Error("promoted a replica while the revoked lease was still valid")
 				}
 				_, err = f.acquire(a, 1, ttl)
 				must(t, err)
 				return
 			}
 			must(t, err)
-			f.wantReign(b, 2, a)
+			f.wantPrimary(b, 2, a)
 			if since := f.record().GetPrimarySince().AsTime().Sub(began); since < ttl {
-				t.Errorf("another reigns after %v, and the lease bound for %v", since, ttl)
+				t.Errorf("promoted after %v, but the lease was valid for %v", since, ttl)
 			}
 		})
 	}
 }
 
-// While the lease of a primary that nobody reaches is held, nobody else reigns, unless a person insists.
-func TestEmergencyWaitsInVain(t *testing.T) {
+// TestEmergencyTimesOutWhileLeaseHeld checks that no replica is promoted without force while an unreachable primary holds its lease.
+func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
 	f := newFixture(t, false)
-	f.hold(a, 1)
+	f.holdLease(a, 1)
 	f.Do(a, func(s *orchtest.Server) { s.Hang("Demote", true); s.Hang("GetFullStatus", true) })
 	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(2 * time.Second) })
 	if err == nil {
-		t.Fatal("it succeeded")
+		t.Fatal("want an error")
 	}
-	f.wantReign(a, 1, a) // its server was closed from outside
+	f.wantPrimary(a, 1, a) // its server was fenced remotely
 	w, err := f.perform(reparent.Emergency, force)
 	must(t, err)
-	f.wantReign(b, 2, a)
+	f.wantPrimary(b, 2, a)
 	if !noted(w, b, "may not be over") {
 		t.Errorf("force is not noted: %v", w.GetOperation())
 	}
 }
 
-// A server whose agent is dead does not fence itself: somebody else has to close it, however long its lease is over.
-func TestEmergencyFencesFromOutside(t *testing.T) {
+// TestEmergencyFencesRemotely checks that a server whose agent is dead is fenced remotely, however long ago its lease expired.
+func TestEmergencyFencesRemotely(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, (*orchtest.Server).Close)
-	f.Do(b, fails("FenceServer"))
+	f.Do(b, failRPC("FenceServer"))
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !f.Look(a).ReadOnly || !noted(w, a, "the agent of "+c+" has closed its server") {
-		t.Errorf("the old primary is %+v: %v", f.Look(a), w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !f.Inspect(a).ReadOnly || !noted(w, a, "the agent of "+c+" has fenced its server") {
+		t.Errorf("the old primary is %+v: %v", f.Inspect(a), w.GetOperation())
 	}
 }
 
-// TestEmergencyBlockedFromOutside: a server without an agent loses its clients and cannot be made read-only. It is closed where no client
-// comes back, or none is ever told OK.
-func TestEmergencyBlockedFromOutside(t *testing.T) {
+// TestEmergencyPartialRemoteFence covers remote fencing that disconnects the clients but cannot set read_only. It suffices if clients cannot reconnect or no commit can be acknowledged.
+func TestEmergencyPartialRemoteFence(t *testing.T) {
 	for name, test := range map[string]struct {
 		durability topov1.Durability
 		flavor     string
-		closed     bool
+		fenced     bool
 	}{
-		"MySQL lets no client in again":   {durability: topov1.Durability_DURABILITY_NONE, flavor: "mysql", closed: true},
-		"MariaDB takes writes again":      {durability: topov1.Durability_DURABILITY_NONE, flavor: "mariadb"},
-		"nobody acknowledges its commits": {flavor: "mariadb", closed: true},
+		"MySQL rejects new clients":    {durability: topov1.Durability_DURABILITY_NONE, flavor: "mysql", fenced: true},
+		"MariaDB takes writes again":   {durability: topov1.Durability_DURABILITY_NONE, flavor: "mariadb"},
+		"commits get no semi-sync ACK": {flavor: "mariadb", fenced: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newWorld(t, false)
+			f := newIdleFixture(t, false)
 			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &test.durability; return nil }))
 			must(t, f.topo.UpdateTablet(t.Context(), a, func(rec *topov1.Tablet) error { rec.Flavor = &test.flavor; return nil }))
-			f.work(t)
-			f.Do(a, func(s *orchtest.Server) { s.Block(true); s.Close() })
+			f.startRunner(t)
+			f.Do(a, func(s *orchtest.Server) { s.BlockFencing(true); s.Close() })
 			limit := 20 * time.Second
-			if !test.closed {
-				limit = 2 * time.Second // in vain
+			if !test.fenced {
+				limit = 2 * time.Second // expected to time out
 			}
 			w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(limit) })
-			if (err == nil) != test.closed || noted(w, a, "has closed its server") != test.closed {
+			if (err == nil) != test.fenced || noted(w, a, "has fenced its server") != test.fenced {
 				t.Errorf("error %v: %v", err, w.GetOperation())
 			}
 		})
 	}
 }
 
-// One that fails afterwards opens the server again, if commits there wait for acknowledgements and it was open: its agent is dead, and
-// would not.
-func TestEmergencyReopens(t *testing.T) {
+// TestEmergencyRollbackUnfences checks that a rollback unfences a previously writable semi-sync primary whose agent is dead.
+func TestEmergencyRollbackUnfences(t *testing.T) {
 	for name, test := range map[string]struct {
-		durability topov1.Durability
-		shut, want bool
-		note       string
-		// broken is what those say who try to close it.
+		durability     topov1.Durability
+		readOnly, want bool
+		note           string
+		// broken is the error detail that a failed FenceServer call returns.
 		broken *tabletv1.FenceServerResponse
 	}{
-		"it was open":              {want: true, note: "has opened its server again"},
-		"broken off in the middle": {shut: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true, note: "has opened its server again"},
-		"broken off before it":     {shut: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)}},
-		"it was closed already":    {shut: true},
-		"nobody acknowledges here": {durability: topov1.Durability_DURABILITY_NONE, note: "stays closed until its agent is started"},
+		"was writable":                  {want: true, note: "has unfenced the server"},
+		"fencing failed partway":        {readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true, note: "has unfenced the server"},
+		"fencing failed, was read-only": {readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)}},
+		"was already read-only":         {readOnly: true},
+		"semi-sync disabled":            {durability: topov1.Durability_DURABILITY_NONE, note: "stays fenced until its agent is restarted"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newWorld(t, false)
-			f.deps.Reopen = func(_ context.Context, tablet *topov1.Tablet, since time.Duration) error {
+			f := newIdleFixture(t, false)
+			f.deps.Unfence = func(_ context.Context, tablet *topov1.Tablet, since time.Duration) error {
 				if tablet.GetAlias() != a || since <= 0 || since > time.Minute {
-					t.Errorf("%s is to be opened that was closed %v ago", tablet.GetAlias(), since)
+					t.Errorf("unexpected Unfence of %s, fenced %v ago", tablet.GetAlias(), since)
 				}
-				f.Do(a, (*orchtest.Server).Open)
+				f.Do(a, (*orchtest.Server).MakeWritable)
 				return nil
 			}
 			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
 				k.Durability = &test.durability
 				return nil
 			}))
-			f.work(t)
-			f.hold(a, 1) // and nobody gives it back
+			f.startRunner(t)
+			f.holdLease(a, 1) // never released
 			f.Do(a, (*orchtest.Server).Close)
-			if test.shut {
-				f.Do(a, (*orchtest.Server).Shut)
+			if test.readOnly {
+				f.Do(a, (*orchtest.Server).MakeReadOnly)
 			}
 			if test.broken != nil {
 				detail, err := connect.NewErrorDetail(test.broken)
@@ -617,21 +612,20 @@ func TestEmergencyReopens(t *testing.T) {
 			if err == nil {
 				t.Fatal("it succeeded while the lease was held")
 			}
-			if open := !f.Look(a).ReadOnly; open != test.want || test.note != "" && !noted(w, a, test.note) {
-				t.Errorf("open %v: %v", open, w.GetOperation())
+			if writable := !f.Inspect(a).ReadOnly; writable != test.want || test.note != "" && !noted(w, a, test.note) {
+				t.Errorf("writable %v: %v", writable, w.GetOperation())
 			}
 		})
 	}
 }
 
-// TestEmergencyPrimaryComesBack: an agent that comes back between the last look and the change of the record takes its lease anew, and
-// the record is changed only after another look.
+// TestEmergencyPrimaryComesBack has the old primary's agent reacquire its lease just before the record swap. The swap must fail and succeed only after a new check.
 func TestEmergencyPrimaryComesBack(t *testing.T) {
 	f := newFixture(t, false)
-	f.hold(a, 1)
-	f.Do(a, dies)
+	f.holdLease(a, 1)
+	f.Do(a, killProcesses)
 	f.store.onRecord = func(write func() (int64, error)) (int64, error) {
-		f.hold(a, 1)
+		f.holdLease(a, 1)
 		rev, err := write()
 		if !errors.Is(err, topo.ErrConflict) {
 			t.Errorf("the record was changed although the lease had been taken: %v", err)
@@ -640,24 +634,24 @@ func TestEmergencyPrimaryComesBack(t *testing.T) {
 	}
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
+	f.wantPrimary(b, 2, a)
 	if got := w.GetOperation().GetSteps()[3]; got.GetAttempts() != 2 {
 		t.Errorf("the record was written in %d attempts", got.GetAttempts())
 	}
 }
 
-// Whoever may not reign and has most is fetched from.
+// TestEmergencyCatchesUp checks that the candidate catches up from a more advanced non-promotable replica.
 func TestEmergencyCatchesUp(t *testing.T) {
 	f := newFixture(t, false)
 	f.readOnlyTablet(c)
 	f.Do(b, (*orchtest.Server).StopReceiving)
 	f.Do(a, (*orchtest.Server).Write)
-	want := f.Look(a).Applied
+	want := f.Inspect(a).Applied
 	f.Do(a, (*orchtest.Server).Kill)
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if got := f.Look(b).Applied; !strings.Contains(got, want) {
+	f.wantPrimary(b, 2, a)
+	if got := f.Inspect(b).Applied; !strings.Contains(got, want) {
 		t.Errorf("the new primary has %s, and %s had %s", got, c, want)
 	}
 	if !slices.Contains(steps(w), "catch up "+b) {
@@ -677,7 +671,7 @@ func TestEmergencyDryRun(t *testing.T) {
 		}
 	}
 	for _, s := range []string{a, b, c} {
-		if calls := f.Look(s).Calls; len(calls) != 1 || calls[0] != "GetFullStatus" {
+		if calls := f.Inspect(s).Calls; len(calls) != 1 || calls[0] != "GetFullStatus" {
 			t.Errorf("a dry run called %v of %s", calls, s)
 		}
 	}
@@ -691,14 +685,14 @@ func TestEmergencyRefusedByTheRecords(t *testing.T) {
 	_, err = fresh.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Term = proto.Uint64(0) })
 	wantCode(t, err, errcode.RefusedByState)
 	for _, s := range []string{a, b, c} {
-		if calls := f.Look(s).Calls; len(calls) != 0 {
+		if calls := f.Inspect(s).Calls; len(calls) != 0 {
 			t.Errorf("it called %v of %s", calls, s)
 		}
 	}
 }
 
-// What the new primary has received is applied before the record names it; a server that is far behind is not waited for for ever.
-func TestEmergencyAppliesBeforeItReigns(t *testing.T) {
+// TestEmergencyAppliesRelayLogFirst checks that the candidate gets a bounded time to apply its relay log before the record swap.
+func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(c, (*orchtest.Server).StopReceiving)
 	f.Do(b, (*orchtest.Server).StopApplying)
@@ -706,23 +700,23 @@ func TestEmergencyAppliesBeforeItReigns(t *testing.T) {
 	f.Do(a, (*orchtest.Server).Kill)
 	w, err := f.perform(reparent.Emergency, nil)
 	must(t, err)
-	f.wantReign(b, 2, a)
-	if !noted(w, b, "apply what it has received") || !noted(w, b, "far behind") {
-		t.Errorf("nobody waited for what it received: %v", w.GetOperation())
+	f.wantPrimary(b, 2, a)
+	if !noted(w, b, "apply the relay log") || !noted(w, b, "far behind") {
+		t.Errorf("the reparent did not wait for the relay log: %v", w.GetOperation())
 	}
 }
 
-// A MariaDB server that is restarted in the middle has lost what it had received and not applied: it must not reign then.
-func TestEmergencyChosenLosesWhatItReceived(t *testing.T) {
+// TestEmergencyCandidateLosesRelayLog checks that a candidate is not promoted if it loses its relay log during the reparent, as MariaDB does on restart.
+func TestEmergencyCandidateLosesRelayLog(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(c, (*orchtest.Server).StopReceiving)
 	f.Do(b, (*orchtest.Server).StopApplying)
 	f.Do(a, (*orchtest.Server).Write)
 	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(b, (*orchtest.Server).ForgetReceived)
+	f.Do(b, (*orchtest.Server).LoseRelayLog)
 	_, err := f.perform(reparent.Emergency, nil)
 	if err == nil || !strings.Contains(err.Error(), "no longer has") {
-		t.Errorf("it reigns without what it had received: %v", err)
+		t.Errorf("want an error for the lost relay log, got %v", err)
 	}
-	f.wantReign(a, 1, a, c)
+	f.wantPrimary(a, 1, a, c)
 }

@@ -29,22 +29,20 @@ import (
 )
 
 const (
-	// openTime is how long the new primary is waited for. Its agent goes on by itself afterwards, and whoever watches the shard may
-	// have to replace it, for which this workflow must be over.
-	openTime = 15 * time.Second
-	// justNow is for how long what was read for a change counts after it.
-	justNow = time.Second
-	// followTime is Deps.FollowTime where nothing else is asked for.
-	followTime = 300 * time.Millisecond
+	// promoteTimeout limits the wait for the new primary to become writable. Its agent continues on its own afterward. The workflow must end because the orchestrator may need to replace the new primary too.
+	promoteTimeout = 15 * time.Second
+	// swapCacheTTL is how long the records read for the swap may be reused by the next step.
+	swapCacheTTL = time.Second
+	// defaultRepointTimeout is the default for Deps.RepointTimeout.
+	defaultRepointTimeout = 300 * time.Millisecond
 )
 
-// swapStep is the change of the record. What verify makes sure of has been made sure of by the step before, unless another node may have
-// come in between.
+// swapStep returns the step that updates the shard record. verify rechecks the previous step's guarantees in case another control node has intervened.
 func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 	return run.Step{
 		Step: workflow.Step{
 			Name: "swap record", Changes: "the shard's record names the new primary and its term", Urgent: true, Tries: 3,
-			NoReturn: "the record names the next reign, which agents and gateways follow",
+			NoReturn: "the shard record names the new primary, and agents and gateways already act on it",
 		},
 		Do: func(ctx context.Context, w *run.Work) error {
 			if err := verify(ctx, w); err != nil {
@@ -56,65 +54,63 @@ func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 	}
 }
 
-// swap writes the new reign into the record as it was read. It depends on the locks, and on nobody having taken the lease of the old
-// reign since its end was made sure of.
+// swap writes the new term with a compare-and-swap on the shard record. The write also requires that the locks are held and that the old lease was not reacquired after the old term was proven over.
 func (j *job) swap(ctx context.Context, w *run.Work) error {
-	record, revision, err := j.nextReign(ctx, w)
+	record, revision, err := j.nextRecord(ctx, w)
 	if err != nil {
 		return err
 	}
-	also := w.Fence()
+	conds := w.Fence()
 	if lease, ok := w.Facts().Number(factLease); ok {
-		also = append(also, topo.LeaseAt(j.spec.GetKeyspace(), j.spec.GetShard(), lease))
+		conds = append(conds, topo.LeaseAt(j.spec.GetKeyspace(), j.spec.GetShard(), lease))
 	}
-	return w.Act(ctx, j.path(), reignWords(record), func(ctx context.Context) error {
-		_, err := j.Topo.PutShard(ctx, record, revision, also...)
+	return w.Act(ctx, j.path(), describeTerm(record), func(ctx context.Context) error {
+		_, err := j.Topo.PutShard(ctx, record, revision, conds...)
 		return err
 	})
 }
 
-// swapChange is the swap as one change, for who has fenced the old primary by its agent: nothing depends on its lease then.
+// swapChange returns the swap as a single topology change. It is for callers that fenced the old primary through its agent, and so need no condition on the lease.
 func (j *job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) {
-	record, revision, err := j.nextReign(ctx, w)
+	record, revision, err := j.nextRecord(ctx, w)
 	if err != nil {
 		return topo.Change{}, err
 	}
-	w.Note(j.path(), reignWords(record))
+	w.Note(j.path(), describeTerm(record))
 	return topo.ShardChange(record, revision)
 }
 
-// nextReign is the shard's record with the new reign, and the revision at which it was read. What was read is kept for the step after, whose
-// writes are held.
-func (j *job) nextReign(ctx context.Context, w *run.Work) (*topov1.Shard, int64, error) {
-	j.swapping.Store(nil)
+// nextRecord returns the shard record for the new term and the revision at which the old one was read. It caches the records for the next step, during which client writes are buffered.
+func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64, error) {
+	j.swapCache.Store(nil)
 	next, err := successor(w)
 	if err != nil {
 		return nil, 0, err
 	}
-	seen, err := j.records(ctx)
+	shard, err := j.records(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
-	if _, ok := seen.Tablets[next]; !ok {
-		return nil, 0, run.NeverHeals(fmt.Errorf("tablet %s is registered no longer", next))
+	if _, ok := shard.Tablets[next]; !ok {
+		return nil, 0, run.Permanent(fmt.Errorf("tablet %s is no longer registered", next))
 	}
-	before, err := handOver(w.Facts())
+	sessions, err := loadIdleSessions(w.Facts())
 	if err != nil {
 		return nil, 0, err
 	}
-	record := proto.Clone(seen.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.HandOver = proto.Uint64(j.newTerm(w)), &next, timestamppb.Now(), before
+	record := proto.Clone(shard.Record).(*topov1.Shard)
+	record.Term, record.Primary, record.PrimarySince, record.HandOver = proto.Uint64(j.newTerm(w)), &next, timestamppb.Now(), sessions
 	record.Inheritance = nil
-	if position, ok := w.Facts().Text(factInherits); ok {
+	if position, ok := w.Facts().Text(factPromotionPosition); ok {
 		record.Inheritance = &topov1.Inheritance{Term: record.Term, Position: &position}
 	}
-	now := &swapping{seen: *seen, at: time.Now()}
-	now.seen.Record = record
-	j.swapping.Store(now)
-	return record, seen.Revision, nil
+	cached := &cachedShard{shard: *shard, at: time.Now()}
+	cached.shard.Record = record
+	j.swapCache.Store(cached)
+	return record, shard.Revision, nil
 }
 
-// newTerm is that of the reign that begins: the one after the last, or for the first of a shard what was chosen for it.
+// newTerm returns the number of the new term. It is the previous term plus one, unless an initial reparent chose another.
 func (j *job) newTerm(w *run.Work) uint64 {
 	if term, chosen := w.Facts().Number(factTerm); chosen {
 		return uint64(term)
@@ -122,11 +118,11 @@ func (j *job) newTerm(w *run.Work) uint64 {
 	return j.spec.GetTerm() + 1
 }
 
-func reignWords(record *topov1.Shard) string {
+func describeTerm(record *topov1.Shard) string {
 	return fmt.Sprintf("term %d, primary %s", record.GetTerm(), record.GetPrimary())
 }
 
-// swapped reads from the record whether the reign has begun. If there was a later one already, it has begun and is over.
+// swapped reports whether the shard record was updated. A later term in the record counts as true, because the new term then started and has already ended.
 func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 	next, err := successor(w)
 	if err != nil {
@@ -146,19 +142,18 @@ func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 
 func (j *job) establishStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "establish", Changes: "the new primary takes writes, and the others follow it", Urgent: true},
+		Step: workflow.Step{Name: "establish", Changes: "the new primary accepts writes, and the other tablets replicate from it", Urgent: true},
 		Do:   j.establish,
 	}
 }
 
-// establish makes the record true on the servers: the new primary opens while all others are pointed at it, because under semi-sync its
-// first commit waits for one of them. It ends when the primary is open, or dead, or has had its time; who is late follows the record by itself.
+// establish applies the new shard record to the servers. It promotes the primary and repoints the replicas concurrently, because under semi-sync the first commit waits for a replica. It returns when the primary is writable, is dead, or has timed out. Agents that are late converge on the record by themselves.
 func (j *job) establish(ctx context.Context, w *run.Work) error {
 	next, err := successor(w)
 	if err != nil {
 		return err
 	}
-	seen, err := j.reigned(ctx)
+	shard, err := j.shardAfterSwap(ctx)
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil
 	}
@@ -166,64 +161,64 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	term := j.newTerm(w)
-	if !w.Dry() && (seen.Record.GetTerm() != term || seen.Record.GetPrimary() != next) {
-		w.Note(j.path(), fmt.Sprintf("%s reigns in term %d by now", seen.Record.GetPrimary(), seen.Record.GetTerm()))
+	if !w.Dry() && (shard.Record.GetTerm() != term || shard.Record.GetPrimary() != next) {
+		w.Note(j.path(), fmt.Sprintf("%s is now primary in term %d", shard.Record.GetPrimary(), shard.Record.GetTerm()))
 		return nil
 	}
-	if _, ok := seen.Tablets[next]; !ok {
-		w.Note(next, "it is registered no longer")
+	if _, ok := shard.Tablets[next]; !ok {
+		w.Note(next, "the tablet is no longer registered")
 		return nil
 	}
-	bounded, cancel := context.WithTimeout(ctx, openTime)
+	bounded, cancel := context.WithTimeout(ctx, promoteTimeout)
 	defer cancel()
-	following, endFollowing := context.WithCancel(bounded)
-	defer endFollowing()
+	repointCtx, cancelRepoint := context.WithCancel(bounded)
+	defer cancelRepoint()
 	var wg sync.WaitGroup
-	for _, alias := range j.followers(w, seen, next) {
-		wg.Go(func() { j.follow(following, w, seen, alias, next) })
+	for _, alias := range j.replicasToRepoint(w, shard, next) {
+		wg.Go(func() { j.repoint(repointCtx, w, shard, alias, next) })
 	}
-	err = j.open(bounded, w, seen, next)
+	err = j.promote(bounded, w, shard, next)
 	if err == nil {
-		// Gateways hear by it that statements need not wait any more. The next step does what is left.
-		_ = j.become(ctx, w, next, topov1.TabletType_TABLET_TYPE_PRIMARY)
+		// The type change signals gateways to stop buffering. If it fails, the next step retries it.
+		_ = j.setType(ctx, w, next, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	}
-	timer := time.AfterFunc(j.FollowTime, endFollowing)
+	timer := time.AfterFunc(j.RepointTimeout, cancelRepoint)
 	wg.Wait()
 	timer.Stop()
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	if err != nil {
-		why := cmp.Or(unapplied(ctx, seen, next), err.Error())
-		return w.Set(recovery.Unopened, workflow.Text(fmt.Sprintf("the record names %s as primary of term %d, which had not opened when this reparent ended; its agent goes on by itself, see pelorus status. The reason was: %s", next, term, why)))
+		why := cmp.Or(promotionWaitReason(ctx, shard, next), err.Error())
+		return w.Set(recovery.FactNotWritable, workflow.Text(fmt.Sprintf("%s is the primary of term %d but was not yet writable when the reparent ended; its agent continues the promotion (see \"pelorus status\"); cause: %s", next, term, why)))
 	}
-	return w.Set(recovery.Unopened, nil)
+	return w.Set(recovery.FactNotWritable, nil)
 }
 
-// unapplied is what a new primary's agent says of its applier, if that is why it is closed: a promotion that was waited for in vain says only that.
-func unapplied(ctx context.Context, seen *survey.Shard, alias string) string {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// promotionWaitReason explains why the new primary is still read-only, if its applier is the cause. The error of a timed-out Promote call does not include that.
+func promotionWaitReason(ctx context.Context, shard *survey.Shard, alias string) string {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	now, err := seen.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return ""
 	}
-	return evidence.Unapplied(now.Msg.GetStatus())
+	return evidence.PromotionWaitReason(resp.Msg.GetStatus())
 }
 
-// reigned is the shard after the change of its record: as it was read for that just now, or else read again.
-func (j *job) reigned(ctx context.Context) (*survey.Shard, error) {
-	if last := j.swapping.Swap(nil); last != nil && time.Since(last.at) < justNow {
-		return &last.seen, nil
+// shardAfterSwap returns the shard's records after the swap. It reuses those cached by the swap if they are recent.
+func (j *job) shardAfterSwap(ctx context.Context) (*survey.Shard, error) {
+	if last := j.swapCache.Swap(nil); last != nil && time.Since(last.at) < swapCacheTTL {
+		return &last.shard, nil
 	}
-	return j.surveyor().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
+	return j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 }
 
-// followers are the tablets that are to follow the new primary, in order.
-func (j *job) followers(w *run.Work, seen *survey.Shard, next string) []string {
-	only, limited := w.Facts().Texts(factFollowers)
+// replicasToRepoint returns the sorted aliases of the tablets to point at the new primary.
+func (j *job) replicasToRepoint(w *run.Work, shard *survey.Shard, next string) []string {
+	only, limited := w.Facts().Texts(factReplicas)
 	var out []string
-	for alias := range seen.Tablets {
+	for alias := range shard.Tablets {
 		if alias != next && (!limited || slices.Contains(only, alias)) {
 			out = append(out, alias)
 		}
@@ -232,85 +227,85 @@ func (j *job) followers(w *run.Work, seen *survey.Shard, next string) []string {
 	return out
 }
 
-// open promotes the new primary and waits until it takes writes: its agent may have to finish transactions across shards before.
-func (j *job) open(ctx context.Context, w *run.Work, seen *survey.Shard, next string) error {
+// promote promotes the new primary and waits until it accepts writes. Its agent may first have to resolve cross-shard transactions.
+func (j *job) promote(ctx context.Context, w *run.Work, shard *survey.Shard, next string) error {
 	term := j.newTerm(w)
-	semiSync := durability.SemiSync(seen.Keyspace, records(seen), next)
+	semiSync := durability.SemiSync(shard.Keyspace, records(shard), next)
 	return w.Act(ctx, next, fmt.Sprintf("promote in term %d, semi-sync %v", term, semiSync), func(ctx context.Context) error {
-		agent := seen.Agent(next)
-		if _, whole := w.Facts().Text(factReceived); !whole && j.spec.GetForce() {
-			// It would not open without what it has lost in a restart. If this fails its agent says so.
+		agent := shard.Agent(next)
+		if _, complete := w.Facts().Text(factReceived); !complete && j.spec.GetForce() {
+			// The agent would otherwise stay fenced because of transactions lost in a restart. If this call fails, the agent reports why.
 			_, _ = agent.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{LoseReceived: proto.Bool(true)}))
 		}
 		for {
-			answer, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
-				Term: &term, Durability: seen.Keyspace.GetDurability().Enum(), Wait: durationpb.New(openTime), SemiSync: &semiSync,
+			resp, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
+				Term: &term, Durability: shard.Keyspace.GetDurability().Enum(), Wait: durationpb.New(promoteTimeout), SemiSync: &semiSync,
 			}))
-			if err == nil && !answer.Msg.GetOpen() {
-				err = awaitOpen(ctx, seen, next, term)
+			if err == nil && !resp.Msg.GetOpen() {
+				err = waitWritable(ctx, shard, next, term)
 			}
-			if errors.Is(err, syscall.ECONNREFUSED) && j.serverRefuses(ctx, seen.Tablets[next].Record) {
-				return fmt.Errorf("nobody listens at its server and its agent: %w", err) // to wait would keep the next recovery from replacing it
+			if errors.Is(err, syscall.ECONNREFUSED) && j.serverRefuses(ctx, shard.Tablets[next].Record) {
+				return fmt.Errorf("the new primary's server and agent refuse connections: %w", err) // waiting would delay the next failover
 			}
-			if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition || !sleep(ctx, pause) {
+			if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition || !sleep(ctx, retryDelay) {
 				return err
 			}
 		}
 	})
 }
 
-func records(seen *survey.Shard) map[string]*topov1.Tablet {
-	out := make(map[string]*topov1.Tablet, len(seen.Tablets))
-	for alias, t := range seen.Tablets {
+func records(shard *survey.Shard) map[string]*topov1.Tablet {
+	out := make(map[string]*topov1.Tablet, len(shard.Tablets))
+	for alias, t := range shard.Tablets {
 		out[alias] = t.Record
 	}
 	return out
 }
 
-// awaitOpen waits until a primary says that it is open in a term.
-func awaitOpen(ctx context.Context, seen *survey.Shard, alias string, term uint64) error {
-	now, err := seen.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+// waitWritable waits until a primary reports that it is writable in the given term.
+func waitWritable(ctx context.Context, shard *survey.Shard, alias string, term uint64) error {
+	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return err
 	}
-	if recovery.Open(now.Msg.GetStatus(), term).IsTrue() {
+	if recovery.WritableInTerm(resp.Msg.GetStatus(), term).IsTrue() {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx) // ends the stream
 	defer cancel()
-	stream, err := seen.Agent(alias).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
+	stream, err := shard.Agent(alias).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
 	for stream.Receive() {
-		if recovery.Open(stream.Msg().GetStatus(), term).IsTrue() {
+		if recovery.WritableInTerm(stream.Msg().GetStatus(), term).IsTrue() {
 			return nil
 		}
 	}
 	if err := stream.Err(); err != nil {
-		return fmt.Errorf("it does not take writes yet: %w", err)
+		return fmt.Errorf("the primary does not accept writes yet: %w", err)
 	}
-	return errors.New("the agent ended its stream before it took writes")
+	return errors.New("the agent closed its status stream before the primary accepted writes")
 }
 
-// follow points a tablet at the new primary. One that does not answer follows the record when it comes back.
-func (j *job) follow(ctx context.Context, w *run.Work, seen *survey.Shard, alias, next string) {
-	_ = j.point(ctx, w, seen, alias, next, j.newTerm(w))
+// repoint points a tablet at the new primary. Errors are ignored, because an unreachable agent applies the shard record when it returns.
+func (j *job) repoint(ctx context.Context, w *run.Work, shard *survey.Shard, alias, next string) {
+	_ = j.setSource(ctx, w, shard, alias, next, j.newTerm(w))
 }
 
-// point makes a tablet a replica of another in a term.
-func (j *job) point(ctx context.Context, w *run.Work, seen *survey.Shard, alias, at string, term uint64) error {
-	acks := slices.Contains(durability.Ackers(seen.Keyspace, records(seen), at), alias)
-	return w.Act(ctx, alias, "follow "+at, func(ctx context.Context) error {
-		source, ok := seen.Tablets[at]
+// setSource makes a tablet replicate from another in the given term.
+func (j *job) setSource(ctx context.Context, w *run.Work, shard *survey.Shard, alias, sourceAlias string, term uint64) error {
+	acks := slices.Contains(durability.Ackers(shard.Keyspace, records(shard), sourceAlias), alias)
+	return w.Act(ctx, alias, "replicate from "+sourceAlias, func(ctx context.Context) error {
+		source, ok := shard.Tablets[sourceAlias]
 		if !ok {
-			return fmt.Errorf("tablet %s is registered no longer", at)
+			return fmt.Errorf("tablet %s is no longer registered", sourceAlias)
 		}
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		_, err := seen.Agent(alias).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
-			Term: &term, SourceAlias: &at, Host: source.Record.Host, Port: source.Record.MysqlPort, Acks: &acks,
+		_, err := shard.Agent(alias).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+			Term: &term, SourceAlias: &sourceAlias, Host: source.Record.Host, Port: source.Record.MysqlPort, Acks: &acks,
 		}))
 		return err
 	})
@@ -318,30 +313,29 @@ func (j *job) point(ctx context.Context, w *run.Work, seen *survey.Shard, alias,
 
 func (j *job) retypeStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "retype", Changes: "the tablets' records have the types that follow from the reign"},
+		Step: workflow.Step{Name: "retype", Changes: "the tablet types in the topology match the new primary"},
 		Do:   j.retype,
 	}
 }
 
-// retype writes types into the tablets' records, first of all the new primary's: statements that a gateway has held since it knew of
-// the reign are sent when it sees that. Who reigns they read from the shard's record, so that it may come late.
+// retype updates the types in the tablet records. The new primary comes first, because gateways release buffered statements when they see its type. Gateways identify the primary from the shard record, so a late update is safe.
 func (j *job) retype(ctx context.Context, w *run.Work) error {
-	defer j.endTurn()
-	seen, err := j.surveyor().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
+	defer j.releaseSlot()
+	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	next := seen.Record.GetPrimary()
+	next := shard.Record.GetPrimary()
 	if w.Dry() {
 		if next, err = successor(w); err != nil {
 			return err
 		}
 	}
-	want := make(map[string]topov1.TabletType, len(seen.Tablets))
-	for alias, t := range seen.Tablets {
+	want := make(map[string]topov1.TabletType, len(shard.Tablets))
+	for alias, t := range shard.Tablets {
 		switch primary := t.Record.GetType() == topov1.TabletType_TABLET_TYPE_PRIMARY; {
 		case alias == next && !primary:
 			want[alias] = topov1.TabletType_TABLET_TYPE_PRIMARY
@@ -356,14 +350,14 @@ func (j *job) retype(ctx context.Context, w *run.Work) error {
 			continue
 		}
 		delete(want, alias)
-		errs = append(errs, j.become(ctx, w, alias, to))
+		errs = append(errs, j.setType(ctx, w, alias, to))
 	}
 	return errors.Join(errs...)
 }
 
-// become writes a tablet's type into its record, if there is one still.
-func (j *job) become(ctx context.Context, w *run.Work, alias string, to topov1.TabletType) error {
-	return w.Act(ctx, alias, "becomes "+recovery.TypeName(to), func(ctx context.Context) error {
+// setType writes a tablet's type to its record, if the record still exists.
+func (j *job) setType(ctx context.Context, w *run.Work, alias string, to topov1.TabletType) error {
+	return w.Act(ctx, alias, "set the tablet type to "+recovery.TypeName(to), func(ctx context.Context) error {
 		err := j.Topo.UpdateTablet(ctx, alias, func(rec *topov1.Tablet) error {
 			rec.Type = to.Enum()
 			return nil

@@ -33,30 +33,30 @@ const a, b, c = "zone1-101", "zone1-102", "zone2-103"
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// fixture is a shard of three, and a control node.
+// fixture is a three-tablet shard and a control node.
 type fixture struct {
-	*orchtest.World
+	*orchtest.Model
 	t     *testing.T
 	topo  *topo.Topo
 	store *faultyStore
 	deps  reparent.Deps
-	// cut are hosts that do not even answer a knock.
-	cut  map[string]bool
-	node *run.Runner
+	// partitioned holds the addresses at which connection attempts time out.
+	partitioned map[string]bool
+	node        *run.Runner
 }
 
-// faultyStore is a store whose next write of a shard's record goes wrong on demand.
+// faultyStore is a store that can inject a fault into the next write of the shard record.
 type faultyStore struct {
 	topo.Store
 	// onRecord runs instead of the next record write; it gets the real write.
 	onRecord func(write func() (int64, error)) (int64, error)
-	// barred says that no bar of a lease can be taken away.
-	barred bool
+	// hangLeaseUnblock makes the removal of a lease block hang.
+	hangLeaseUnblock bool
 }
 
 func (s *faultyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	write := func() (int64, error) { return s.Store.Txn(ctx, cmps, ops) }
-	if s.barred && slices.ContainsFunc(ops, func(op topo.Op) bool { return op.Delete && strings.Contains(op.Key, "bars/") }) {
+	if s.hangLeaseUnblock && slices.ContainsFunc(ops, func(op topo.Op) bool { return op.Delete && strings.Contains(op.Key, "bars/") }) {
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
@@ -75,39 +75,39 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// newWorld makes a shard of three without a control node; reigning in term 1 unless fresh.
-func newWorld(t *testing.T, fresh bool) *fixture {
+// newIdleFixture creates a fixture without starting the control node. Unless fresh is set, a is the primary of term 1.
+func newIdleFixture(t *testing.T, fresh bool) *fixture {
 	t.Helper()
 	store := &faultyStore{Store: mem.New()}
-	site := orchtest.Fresh(t, store, a, b, c)
-	f := &fixture{World: site.World, t: t, topo: site.Topo, store: store, cut: map[string]bool{}}
+	site := orchtest.NewUninitialized(t, store, a, b, c)
+	f := &fixture{Model: site.Model, t: t, topo: site.Topo, store: store, partitioned: map[string]bool{}}
 	f.deps = reparent.Deps{
 		Topo: f.topo, Agents: site.Agents,
 		Refused: func(ctx context.Context, addr string) bool {
-			if !f.cut[addr] {
+			if !f.partitioned[addr] {
 				return f.Refused(ctx, addr)
 			}
 			<-ctx.Done()
 			return false
 		},
-		FollowTime: time.Minute, // the model's agents do not follow the record by themselves
+		RepointTimeout: time.Minute, // simulated agents do not repoint themselves
 	}
 	if !fresh {
-		site.Begin(t, a)
+		site.InitPrimary(t, a)
 	}
 	return f
 }
 
-// newFixture is newWorld with a control node at work.
+// newFixture creates a fixture with a running control node.
 func newFixture(t *testing.T, fresh bool) *fixture {
 	t.Helper()
-	f := newWorld(t, fresh)
-	f.work(t)
+	f := newIdleFixture(t, fresh)
+	f.startRunner(t)
 	return f
 }
 
-// work lets a control node work.
-func (f *fixture) work(t *testing.T) {
+// startRunner starts the control node's workflow runner.
+func (f *fixture) startRunner(t *testing.T) {
 	t.Helper()
 	var err error
 	f.node, err = run.New(run.Config{Topo: f.topo, Owner: "test", Kinds: reparent.Kinds(f.deps), Log: quiet})
@@ -118,7 +118,7 @@ func (f *fixture) work(t *testing.T) {
 	t.Cleanup(func() { cancel(); <-done })
 }
 
-// request is a reparent of the shard as it stands.
+// request builds a reparent request for the shard's current term.
 func (f *fixture) request(kind string, change func(*orchv1.RecoverySpec)) run.Request {
 	f.t.Helper()
 	spec := &orchv1.RecoverySpec{
@@ -140,7 +140,7 @@ func to(alias string) func(*orchv1.RecoverySpec) {
 
 func force(s *orchv1.RecoverySpec) { s.Force = proto.Bool(true) }
 
-// failure is why a workflow failed, with the code that its step left.
+// failure is the error of a failed workflow, with the code that its step stored.
 type failure struct {
 	text string
 	code errcode.Code
@@ -148,12 +148,12 @@ type failure struct {
 
 func (e failure) Error() string { return e.text }
 
-// perform begins a reparent and waits for its end.
+// perform starts a reparent and waits for it to finish.
 func (f *fixture) perform(kind string, change func(*orchv1.RecoverySpec)) (*workflowv1.Workflow, error) {
 	f.t.Helper()
 	w, err := f.node.Begin(f.t.Context(), f.request(kind, change))
 	must(f.t, err)
-	w, err = f.node.Journal().Follow(f.t.Context(), w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err = f.node.Journal().Follow(f.t.Context(), w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	must(f.t, err)
 	switch w.GetState() {
 	case workflowv1.State_STATE_DONE:
@@ -162,10 +162,10 @@ func (f *fixture) perform(kind string, change func(*orchv1.RecoverySpec)) (*work
 		code, _ := workflow.Facts(w.GetFacts()).Number(reparent.ErrorCode)
 		return w, failure{w.GetOperation().GetError(), errcode.Code(code)}
 	}
-	return w, fmt.Errorf("it ended %s: %s", workflow.StateWord(w.GetState()), w.GetWaitingFor())
+	return w, fmt.Errorf("it ended %s: %s", workflow.StateName(w.GetState()), w.GetWaitingFor())
 }
 
-// steps are the steps that were begun and their parts, as STEP or STEP TARGET.
+// steps lists the recorded actions of a workflow as "STEP TARGET".
 func steps(w *workflowv1.Workflow) []string {
 	var out []string
 	for _, s := range w.GetOperation().GetSteps() {
@@ -183,14 +183,14 @@ func (f *fixture) record() *topov1.Shard {
 	return rec
 }
 
-// wantReign checks that the record and all servers agree on who reigns.
-func (f *fixture) wantReign(alias string, term uint64, except ...string) {
+// wantPrimary checks that the shard record and all servers, except those listed, agree on the primary.
+func (f *fixture) wantPrimary(alias string, term uint64, except ...string) {
 	f.t.Helper()
 	if rec := f.record(); rec.GetPrimary() != alias || rec.GetTerm() != term {
-		f.t.Errorf("the record says %s in term %d, want %s in term %d", rec.GetPrimary(), rec.GetTerm(), alias, term)
+		f.t.Errorf("the record has %s in term %d, want %s in term %d", rec.GetPrimary(), rec.GetTerm(), alias, term)
 	}
 	for _, s := range []string{a, b, c} {
-		v := f.Look(s)
+		v := f.Inspect(s)
 		switch {
 		case slices.Contains(except, s):
 		case s == alias && (v.ReadOnly || v.Source != "" || v.Demoted >= term):
@@ -209,15 +209,15 @@ func wantCode(t *testing.T, err error, code errcode.Code) {
 	}
 }
 
-// hold takes the lease of a reign as its primary's agent does; the returned function lets it end.
-func (f *fixture) hold(alias string, term uint64) (end func()) {
+// holdLease acquires the primary lease as an agent would. The returned function releases it.
+func (f *fixture) holdLease(alias string, term uint64) (end func()) {
 	f.t.Helper()
 	id, err := f.acquire(alias, term, time.Minute)
 	must(f.t, err)
 	return func() { must(f.t, f.topo.Revoke(context.Background(), id)) }
 }
 
-// acquire tries to take the lease of a reign, which lives for ttl.
+// acquire tries to acquire the primary lease with the given TTL.
 func (f *fixture) acquire(alias string, term uint64, ttl time.Duration) (topo.LeaseID, error) {
 	f.t.Helper()
 	id, err := f.topo.Grant(f.t.Context(), ttl)

@@ -11,20 +11,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// factFollowers are the tablets that are pointed at the first primary: all, or with force those that hold what it holds.
-const factFollowers = "followers"
+// factReplicas lists the tablets to point at the first primary. With force, tablets at a different position are left out.
+const factReplicas = "followers"
 
-// factTerm is the term of the first reign, if that is not 1: the servers may remember reigns of a topology that was lost.
+// factTerm is the first term, if that is not 1. The agents may have stored terms from a topology that was lost.
 const factTerm = "term"
 
-// setupTime is how long an agent that has just begun may say little of its server, which it is still setting up.
-const setupTime = 5 * time.Second
+// setupTimeout is how long to wait for a complete status from a new agent that is still setting up its server.
+const setupTimeout = 5 * time.Second
 
-// initial are the steps that give a shard its first primary.
-func (j *job) initial() []run.Step {
+// initialSteps returns the steps that give a shard its first primary.
+func (j *job) initialSteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: it chooses who is to reign first, or refuses", ReadOnly: true},
+			Step: workflow.Step{Name: "survey", Changes: "nothing: checks preconditions and selects the first primary", ReadOnly: true},
 			Do:   j.chooseInitial,
 		},
 		j.swapStep(func(context.Context, *run.Work) error { return nil }),
@@ -34,22 +34,22 @@ func (j *job) initial() []run.Step {
 }
 
 func (j *job) chooseInitial(ctx context.Context, w *run.Work) error {
-	seen, err := j.records(ctx)
+	shard, err := j.records(ctx)
 	if err != nil {
 		return err
 	}
 	var plan recovery.Plan
-	for end := time.Now().Add(setupTime); ; {
-		seen.Ask(ctx, survey.Patience)
-		plan, err = recovery.Initial(seen.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
-		if !errcode.Has(err, errcode.EvidenceMissing) || time.Now().After(end) || !sleep(ctx, pause) {
+	for end := time.Now().Add(setupTimeout); ; {
+		shard.Poll(ctx, survey.StatusTimeout)
+		plan, err = recovery.PlanInitial(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
+		if !errcode.Has(err, errcode.EvidenceMissing) || time.Now().After(end) || !sleep(ctx, retryDelay) {
 			break
 		}
 	}
 	if err != nil {
-		return run.NeverHeals(err)
+		return run.Permanent(err)
 	}
-	if err := w.Set(factFollowers, workflow.Texts(plan.Followers)); err != nil {
+	if err := w.Set(factReplicas, workflow.Texts(plan.Replicas)); err != nil {
 		return err
 	}
 	if plan.Term != j.spec.GetTerm()+1 {
@@ -57,5 +57,5 @@ func (j *job) chooseInitial(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	return chosen(w, plan)
+	return recordPlan(w, plan)
 }

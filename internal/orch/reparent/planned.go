@@ -22,43 +22,43 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// drain is how long a transaction in progress gets to end by itself before its connection is cut.
-const drain = time.Second
+// drainTimeout is how long an open transaction may take to finish before its connection is closed.
+const drainTimeout = time.Second
 
 const (
-	// ackTime is how long commits of the primary get to be acknowledged and done before its replicas are compared with it.
-	ackTime = 5 * time.Second
-	// nearTime is how long a replica may take to follow the new primary before it reigns, which makes the hand-over faster.
-	nearTime = 2 * time.Second
-	// backTime is how long replicas get to turn back to the old one. An emergency may be waiting behind it.
-	backTime = time.Second
+	// pendingCommitTimeout is how long the primary's pending commits may take to complete before the replicas are compared with it.
+	pendingCommitTimeout = 5 * time.Second
+	// preattachTimeout limits attaching a replica to the candidate, which is only an optimization.
+	preattachTimeout = 2 * time.Second
+	// pointBackTimeout limits pointing replicas back at the old primary. It is short because an emergency reparent may be waiting.
+	pointBackTimeout = time.Second
 )
 
-// planned are the steps of a hand-over.
-func (j *job) planned() []run.Step {
+// plannedSteps returns the steps of a planned reparent.
+func (j *job) plannedSteps() []run.Step {
 	swap := j.swapStep(func(ctx context.Context, w *run.Work) error {
 		if w.Attempt() > 1 {
-			return j.demote(ctx, w) // another may have given the reign back meanwhile
+			return j.demote(ctx, w) // another node may have undone the demotion
 		}
 		return nil
 	})
 	swap.Write = j.swapChange
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: it chooses who is to reign, or refuses", ReadOnly: true},
+			Step: workflow.Step{Name: "survey", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true},
 			Do:   j.choosePlanned,
 		},
 		{
-			Step: workflow.Step{Name: "catch up", Changes: "nothing: the new primary gets to where the old one is now, which still takes writes", ReadOnly: true},
-			Do:   j.keepUp,
+			Step: workflow.Step{Name: "catch up", Changes: "nothing: waits for the candidate to catch up while the old primary still accepts writes", ReadOnly: true},
+			Do:   j.catchUpBeforeDemote,
 		},
 		{
-			Step: workflow.Step{Name: "draw near", Changes: "a replica follows the new primary, which still follows the old one, so that it can acknowledge its first commit", Urgent: true},
-			Do:   j.drawNear, Undo: j.drawBack,
+			Step: workflow.Step{Name: "draw near", Changes: "one replica is attached to the candidate in advance, so that it can acknowledge the new primary's first commit", Urgent: true},
+			Do:   j.preattach, Undo: j.undoPreattach,
 		},
 		{
-			Step: workflow.Step{Name: "demote", Changes: "the old primary takes no more writes, and the new one has all of them", Urgent: true},
-			Do:   j.demote, Undo: j.giveBack,
+			Step: workflow.Step{Name: "demote", Changes: "the old primary stops accepting writes, and the candidate applies all of its transactions", Urgent: true},
+			Do:   j.demote, Undo: j.undoDemote,
 		},
 		swap,
 		j.establishStep(),
@@ -67,169 +67,165 @@ func (j *job) planned() []run.Step {
 }
 
 func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
-	seen, err := j.records(ctx)
+	shard, err := j.records(ctx)
 	if err != nil {
 		return err
 	}
-	seen.Ask(ctx, survey.Patience)
-	if err := committed(ctx, seen); err != nil {
+	shard.Poll(ctx, survey.StatusTimeout)
+	if err := waitForPendingCommits(ctx, shard); err != nil {
 		return err
 	}
-	plan, err := recovery.Planned(seen.Shard, j.spec.GetNewPrimary())
+	plan, err := recovery.PlanSwitchover(shard.Shard, j.spec.GetNewPrimary())
 	if err != nil {
-		return run.NeverHeals(err)
+		return run.Permanent(err)
 	}
-	return chosen(w, plan)
+	return recordPlan(w, plan)
 }
 
-// committed waits until the primary has committed what replicas had of it when they were asked: else they would seem to have transactions
-// of their own. If that lasts too long it is for recovery.Planned to say so.
-func committed(ctx context.Context, seen *survey.Shard) error {
-	tick := time.NewTicker(ackTime / 100)
+// waitForPendingCommits waits until the primary has committed the transactions that the replicas already reported, which would otherwise appear errant. On timeout it returns nil and leaves the error to recovery.PlanSwitchover.
+func waitForPendingCommits(ctx context.Context, shard *survey.Shard) error {
+	tick := time.NewTicker(pendingCommitTimeout / 100)
 	defer tick.Stop()
-	end := time.Now().Add(ackTime)
-	for len(recovery.Underway(seen.Shard)) > 0 && time.Now().Before(end) {
+	end := time.Now().Add(pendingCommitTimeout)
+	for len(recovery.AheadOfPrimary(shard.Shard)) > 0 && time.Now().Before(end) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		seen.AskOne(ctx, survey.Patience, seen.Record.GetPrimary())
+		shard.PollOne(ctx, survey.StatusTimeout, shard.Record.GetPrimary())
 	}
 	return ctx.Err()
 }
 
-// keepUp waits until the new primary has what the old one has at this moment, so that little is left to be waited for when writes
-// are held.
-func (j *job) keepUp(ctx context.Context, w *run.Work) error {
-	if !w.Dry() && j.spec.GetCause() == "" { // what is handed over by itself may be closed already, and waits for nobody
-		j.endTurn()
-		j.endTurn = j.turns.take(ctx)
+// catchUpBeforeDemote waits until the candidate reaches the old primary's current position. This shortens the time for which writes are buffered.
+func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
+	if !w.Dry() && j.spec.GetCause() == "" { // automatic reparents skip the queue; the primary may be fenced
+		j.releaseSlot()
+		j.releaseSlot = j.queue.acquire(ctx)
 	}
-	next, seen, err := j.wanted(ctx, w)
+	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
 		return err
 	}
-	old := seen.Record.GetPrimary()
-	return w.Act(ctx, next, "get to where "+old+" is now, which still takes writes", func(ctx context.Context) error {
-		resp, err := seen.Agent(old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	old := shard.Record.GetPrimary()
+	return w.Act(ctx, next, "catch up with "+old+" while it still accepts writes", func(ctx context.Context) error {
+		resp, err := shard.Agent(old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
 			return err
 		}
-		now := resp.Msg.GetStatus().GetServer()
-		if now.GetExecuted() == "" {
-			return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("where the primary %s is", old))
+		server := resp.Msg.GetStatus().GetServer()
+		if server.GetExecuted() == "" {
+			return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("which transactions the primary %s has executed", old))
 		}
-		return reach(ctx, seen, next, now.GetExecuted())
+		return waitForPosition(ctx, shard, next, server.GetExecuted())
 	})
 }
 
-// drawNear lets one replica that will acknowledge the commits of the new primary follow it already, since connecting takes longer than all
-// else of a hand-over. Commits of the old primary are acknowledged by the new one meanwhile. Where there is no such replica, or it does not
-// get there, writes are held for longer.
-func (j *job) drawNear(ctx context.Context, w *run.Work) error {
-	next, seen, err := j.wanted(ctx, w)
+// preattach points one future semi-sync replica at the candidate in advance, because connecting is the slowest part of a planned reparent. The candidate acknowledges the old primary's commits in the meantime. If no replica can be attached, writes are just buffered for longer.
+func (j *job) preattach(ctx context.Context, w *run.Work) error {
+	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, nearTime)
+	bounded, cancel := context.WithTimeout(ctx, preattachTimeout)
 	defer cancel()
-	seen.Ask(bounded, nearTime/3)
-	alias := recovery.Near(seen.Shard, next)
+	shard.Poll(bounded, preattachTimeout/3)
+	alias := recovery.ChoosePreattach(shard.Shard, next)
 	if alias == "" {
 		return ctx.Err()
 	}
-	j.near = j.point(bounded, w, seen, alias, next, j.spec.GetTerm()) == nil
-	if !j.near && ctx.Err() == nil {
-		j.pointBack(ctx, w, seen, []string{alias})
+	j.preattached = j.setSource(bounded, w, shard, alias, next, j.spec.GetTerm()) == nil
+	if !j.preattached && ctx.Err() == nil {
+		j.pointBack(ctx, w, shard, []string{alias})
 	}
 	return ctx.Err()
 }
 
-// drawBack lets all follow the old primary whom drawNear may have got to.
-func (j *job) drawBack(ctx context.Context, w *run.Work) error {
-	defer j.endTurn()
+// undoPreattach points every replica that preattach may have moved back at the old primary.
+func (j *job) undoPreattach(ctx context.Context, w *run.Work) error {
+	defer j.releaseSlot()
 	next, err := successor(w)
 	if err != nil {
 		return err
 	}
-	seen, err := j.undone(ctx)
-	if seen == nil || err != nil {
+	shard, err := j.shardForRollback(ctx)
+	if shard == nil || err != nil {
 		return err
 	}
-	old := seen.Record.GetPrimary()
-	j.pointBack(ctx, w, seen, slices.DeleteFunc(durability.Ackers(seen.Keyspace, records(seen), next), func(alias string) bool { return alias == old }))
+	old := shard.Record.GetPrimary()
+	j.pointBack(ctx, w, shard, slices.DeleteFunc(durability.Ackers(shard.Keyspace, records(shard), next), func(alias string) bool { return alias == old }))
 	return ctx.Err()
 }
 
-// pointBack lets replicas follow the old primary, all at once. Who does not hear of it does so by himself after a while.
-func (j *job) pointBack(ctx context.Context, w *run.Work, seen *survey.Shard, whom []string) {
-	ctx, cancel := context.WithTimeout(ctx, backTime)
+// pointBack concurrently points replicas at the old primary. An agent that misses the call reverts by itself after a while.
+func (j *job) pointBack(ctx context.Context, w *run.Work, shard *survey.Shard, aliases []string) {
+	ctx, cancel := context.WithTimeout(ctx, pointBackTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, alias := range whom {
-		wg.Go(func() { _ = j.point(ctx, w, seen, alias, seen.Record.GetPrimary(), j.spec.GetTerm()) })
+	for _, alias := range aliases {
+		wg.Go(func() { _ = j.setSource(ctx, w, shard, alias, shard.Record.GetPrimary(), j.spec.GetTerm()) })
 	}
 	wg.Wait()
 }
 
-// demote fences the old primary and lets the new one reach its last position. It may be repeated.
+// demote fences the old primary and waits for the candidate to reach its final position. It is idempotent.
 func (j *job) demote(ctx context.Context, w *run.Work) error {
-	next, seen, err := j.wanted(ctx, w)
+	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
 		return err
 	}
-	old := seen.Record.GetPrimary()
+	old := shard.Record.GetPrimary()
 	var position string
 	var idle *topov1.IdleSessions
 	err = w.Act(ctx, old, fmt.Sprintf("fence: no more writes in term %d", j.spec.GetTerm()), func(ctx context.Context) (err error) {
-		position, idle, err = j.fenceByAgent(ctx, seen, drain)
+		position, idle, err = j.fenceByAgent(ctx, shard, drainTimeout)
 		return err
 	})
 	if err == nil {
-		err = errors.Join(j.handedOver(w, idle), w.Set(factInherits, workflow.Text(position)))
+		err = errors.Join(j.saveIdleSessions(w, idle), w.Set(factPromotionPosition, workflow.Text(position)))
 	}
 	if err != nil {
 		return err
 	}
 	return w.Act(ctx, next, "reach the final position of "+old, func(ctx context.Context) error {
-		return reach(ctx, seen, next, position)
+		return waitForPosition(ctx, shard, next, position)
 	})
 }
 
-// handedOver leaves the sessions of the old reign that were idle at its end for the record of the next.
-func (j *job) handedOver(w *run.Work, idle *topov1.IdleSessions) error {
+// saveIdleSessions stores the sessions that were idle at the demotion, for inclusion in the next shard record.
+func (j *job) saveIdleSessions(w *run.Work, idle *topov1.IdleSessions) error {
 	if len(idle.GetIds()) == 0 {
-		return w.Set(factHandOver, nil)
+		return w.Set(factIdleSessions, nil)
 	}
 	out, err := proto.Marshal(&topov1.HandOver{Term: j.spec.Term, Idle: idle})
 	if err != nil {
-		return fmt.Errorf("write down the sessions that were idle: %w", err)
+		return fmt.Errorf("encode the idle sessions: %w", err)
 	}
-	return w.Set(factHandOver, workflow.Data(out))
+	return w.Set(factIdleSessions, workflow.Data(out))
 }
 
-// handOver is what handedOver has left, or nil.
-func handOver(facts workflow.Facts) (*topov1.HandOver, error) {
-	data, ok := facts.Data(factHandOver)
+// loadIdleSessions returns the value stored by saveIdleSessions, or nil.
+func loadIdleSessions(facts workflow.Facts) (*topov1.HandOver, error) {
+	data, ok := facts.Data(factIdleSessions)
 	if !ok {
 		return nil, nil
 	}
 	out := new(topov1.HandOver)
 	if err := proto.Unmarshal(data, out); err != nil {
-		return nil, run.NeverHeals(fmt.Errorf("the fact %s: %w", factHandOver, err))
+		return nil, run.Permanent(fmt.Errorf("decode workflow fact %s: %w", factIdleSessions, err))
 	}
 	return out, nil
 }
 
-// fenceByAgent lets the old primary's agent fence its server, and returns the final position, and the sessions that were idle then.
-func (j *job) fenceByAgent(ctx context.Context, seen *survey.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
-	later := j.near && j.turns.awaited() // following costs the machines as much as a hand-over
-	resp, err := seen.Agent(seen.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
+// fenceByAgent asks the old primary's agent to fence its server. It returns the final position and the sessions that were idle.
+func (j *job) fenceByAgent(ctx context.Context, shard *survey.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
+	later := j.preattached && j.queue.hasWaiters() // repointing the old primary would slow down queued reparents
+	resp, err := shard.Agent(shard.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
 		Term: j.spec.Term, Drain: durationpb.New(drain), FollowLater: &later,
 	}))
 	if err == nil && resp.Msg.Position == nil {
-		err = errors.New("the agent did not say the final position")
+		err = errors.New("the agent did not report the final position")
 	}
 	if err != nil {
 		return "", nil, err
@@ -237,13 +233,13 @@ func (j *job) fenceByAgent(ctx context.Context, seen *survey.Shard, drain time.D
 	return resp.Msg.GetPosition(), resp.Msg.GetIdleSessions(), nil
 }
 
-// reach waits until a replica has applied a position.
-func reach(ctx context.Context, seen *survey.Shard, alias, position string) error {
-	left := DefaultLimit
+// waitForPosition waits until a replica has applied a position.
+func waitForPosition(ctx context.Context, shard *survey.Shard, alias, position string) error {
+	left := DefaultTimeout
 	if end, ok := ctx.Deadline(); ok {
 		left = time.Until(end)
 	}
-	resp, err := seen.Agent(alias).WaitPosition(ctx, connect.NewRequest(&tabletv1.WaitPositionRequest{
+	resp, err := shard.Agent(alias).WaitPosition(ctx, connect.NewRequest(&tabletv1.WaitPositionRequest{
 		Position: &position, Timeout: durationpb.New(left),
 	}))
 	if err != nil {

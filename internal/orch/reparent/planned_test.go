@@ -26,7 +26,7 @@ func TestInitial(t *testing.T) {
 	f := newFixture(t, true)
 	_, err := f.perform(reparent.Initial, nil)
 	must(t, err)
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 	rec, _, err := f.topo.TabletByAlias(t.Context(), a)
 	must(t, err)
 	if rec.GetType() != topov1.TabletType_TABLET_TYPE_PRIMARY {
@@ -34,17 +34,17 @@ func TestInitial(t *testing.T) {
 	}
 	_, err = f.perform(reparent.Initial, to(b))
 	wantCode(t, err, errcode.RefusedByState)
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 }
 
-// TestInitialOfALostTopology: servers that remember reigns get a newer one.
-func TestInitialOfALostTopology(t *testing.T) {
+// TestInitialAfterTopologyLoss checks that the first term is higher than any term that the agents have stored.
+func TestInitialAfterTopologyLoss(t *testing.T) {
 	f := newFixture(t, true)
-	f.Reign(b, 4)
-	f.Do(c, func(s *orchtest.Server) { s.Learn(6, "") })
+	f.SetPrimary(b, 4)
+	f.Do(c, func(s *orchtest.Server) { s.StoreTerm(6, "") })
 	_, err := f.perform(reparent.Initial, to(a))
 	must(t, err)
-	f.wantReign(a, 7)
+	f.wantPrimary(a, 7)
 }
 
 func TestInitialRefusesDifferentServers(t *testing.T) {
@@ -57,13 +57,13 @@ func TestInitialRefusesDifferentServers(t *testing.T) {
 	}
 	_, err = f.perform(reparent.Initial, force)
 	must(t, err)
-	f.wantReign(a, 1, c)
-	if f.Look(c).Source != "" {
+	f.wantPrimary(a, 1, c)
+	if f.Inspect(c).Source != "" {
 		t.Error("a server with foreign transactions was attached")
 	}
 }
 
-func TestInitialNeedsAnswers(t *testing.T) {
+func TestInitialNeedsAllAgents(t *testing.T) {
 	f := newFixture(t, true)
 	f.Do(b, (*orchtest.Server).Mute)
 	_, err := f.perform(reparent.Initial, nil)
@@ -74,16 +74,16 @@ func TestPlanned(t *testing.T) {
 	f := newFixture(t, false)
 	_, err := f.perform(reparent.Planned, to(c))
 	must(t, err)
-	f.wantReign(c, 2)
+	f.wantPrimary(c, 2)
 	_, err = f.perform(reparent.Planned, nil)
 	must(t, err)
-	f.wantReign(a, 3) // nobody else is in zone2, so the lowest alias
+	f.wantPrimary(a, 3) // no other tablet in zone2, so the lowest alias wins
 	w, err := f.perform(reparent.Planned, nil)
 	must(t, err)
-	f.wantReign(b, 4) // the same cell
+	f.wantPrimary(b, 4) // the same cell
 	want := []string{"catch up " + b, "draw near " + c, "demote " + a, "demote " + b, "swap record shop/0"}
 	if did := steps(w); len(did) < len(want) || !slices.Equal(did[:len(want)], want) {
-		t.Errorf("it did %q", did)
+		t.Errorf("steps = %q", did)
 	}
 	for alias, want := range map[string]topov1.TabletType{a: topov1.TabletType_TABLET_TYPE_REPLICA, b: topov1.TabletType_TABLET_TYPE_PRIMARY} {
 		if rec, _, err := f.topo.TabletByAlias(t.Context(), alias); err != nil || rec.GetType() != want {
@@ -92,51 +92,51 @@ func TestPlanned(t *testing.T) {
 	}
 }
 
-// TestPlannedWaitsForCommits: what replicas have of the primary before it has committed it itself is nothing of their own.
+// TestPlannedWaitsForCommits checks that transactions still committing on the primary are not treated as errant on the replicas.
 func TestPlannedWaitsForCommits(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.Commit(3) })
 	_, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
-	f.wantReign(b, 2)
+	f.wantPrimary(b, 2)
 }
 
-// TestPlannedTellsOfSessions: the record of a reign tells of the sessions that the one before has left idle, and no longer than that.
-func TestPlannedTellsOfSessions(t *testing.T) {
+// TestPlannedRecordsIdleSessions checks that the shard record lists the idle sessions of the previous term only.
+func TestPlannedRecordsIdleSessions(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.IdleSessions = []uint32{7, 9} })
 	_, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
 	want := &topov1.HandOver{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{7, 9}}}
 	if got := f.record().GetHandOver(); !proto.Equal(got, want) {
-		t.Errorf("the record of the next reign says %v, want %v", got, want)
+		t.Errorf("idle sessions in term 2 = %v, want %v", got, want)
 	}
 	f.Do(b, func(s *orchtest.Server) { s.IdleSessions = []uint32{8} })
 	_, err = f.perform(reparent.Planned, to(a))
 	must(t, err)
 	if got := f.record().GetHandOver(); got.GetTerm() != 2 || !slices.Equal(got.GetIdle().GetIds(), []uint32{8}) {
-		t.Errorf("the record of the reign after that says %v", got)
+		t.Errorf("idle sessions in term 3 = %v", got)
 	}
 	f.Do(a, (*orchtest.Server).Kill)
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
 	if got := f.record().GetHandOver(); got != nil {
-		t.Errorf("nothing was handed over, and the record says %v", got)
+		t.Errorf("idle sessions after a failover = %v, want none", got)
 	}
 }
 
-func TestPlannedOfAnotherTerm(t *testing.T) {
+func TestPlannedRejectsWrongTerm(t *testing.T) {
 	f := newFixture(t, false)
 	_, err := f.perform(reparent.Planned, func(s *orchv1.RecoverySpec) { s.Term = proto.Uint64(7) })
 	wantCode(t, err, errcode.RefusedByState)
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 }
 
 func TestPlannedDryRunTouchesNothing(t *testing.T) {
 	f := newFixture(t, false)
 	list, err := f.node.DryRun(t.Context(), f.request(reparent.Planned, to(b)))
 	must(t, err)
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 	did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
 	for _, want := range []string{"demote " + a, "swap record shop/0", "establish " + b, "establish " + c, "retype " + b} {
 		if !slices.Contains(did, want) {
@@ -144,7 +144,7 @@ func TestPlannedDryRunTouchesNothing(t *testing.T) {
 		}
 	}
 	for _, s := range []string{a, b, c} {
-		for _, call := range f.Look(s).Calls {
+		for _, call := range f.Inspect(s).Calls {
 			if call != "GetFullStatus" {
 				t.Errorf("a dry run called %s of %s", call, s)
 			}
@@ -154,10 +154,10 @@ func TestPlannedDryRunTouchesNothing(t *testing.T) {
 
 func TestPlannedRefusals(t *testing.T) {
 	tests := []struct {
-		name  string
-		setup func(*fixture)
-		asked string
-		code  errcode.Code
+		name      string
+		setup     func(*fixture)
+		requested string
+		code      errcode.Code
 	}{
 		{"already primary", func(*fixture) {}, a, errcode.RefusedByState},
 		{"not in the shard", func(*fixture) {}, "zone1-999", errcode.RefusedByState},
@@ -167,7 +167,7 @@ func TestPlannedRefusals(t *testing.T) {
 		{"candidate unknown", func(f *fixture) { f.Do(b, (*orchtest.Server).Mute) }, b, errcode.EvidenceMissing},
 		{"candidate stopped", func(f *fixture) { f.Do(b, (*orchtest.Server).StopReceiving) }, b, errcode.RefusedByState},
 		{"candidate errant", func(f *fixture) { f.Do(b, (*orchtest.Server).Write) }, b, errcode.RefusedByState},
-		{"nobody fit", func(f *fixture) {
+		{"no candidate", func(f *fixture) {
 			f.Do(b, (*orchtest.Server).StopReceiving)
 			f.Do(c, (*orchtest.Server).Write)
 		}, "", errcode.NoCandidate},
@@ -176,42 +176,42 @@ func TestPlannedRefusals(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture(t, false)
 			tt.setup(f)
-			_, err := f.perform(reparent.Planned, to(tt.asked))
+			_, err := f.perform(reparent.Planned, to(tt.requested))
 			wantCode(t, err, tt.code)
 			if rec := f.record(); rec.GetTerm() != 1 || rec.GetPrimary() != a {
 				t.Errorf("the record was changed: %v", rec)
 			}
-			if slices.Contains(f.Look(a).Calls, "Demote") {
+			if slices.Contains(f.Inspect(a).Calls, "Demote") {
 				t.Error("the primary was demoted although the operation was refused")
 			}
 		})
 	}
 }
 
-// TestRestoredTopology: a record from an old backup is no ground for another reign, whose term would be one that servers remember.
+// TestRestoredTopology checks that a shard record from an old backup blocks reparents, which would reuse a term.
 func TestRestoredTopology(t *testing.T) {
 	for _, kind := range []string{reparent.Planned, reparent.Emergency} {
 		f := newFixture(t, false)
-		f.Reign(b, 2) // which the record does not say
+		f.SetPrimary(b, 2) // not reflected in the record
 		_, err := f.perform(kind, func(s *orchv1.RecoverySpec) { force(s); s.NewPrimary = proto.String(c) })
 		wantCode(t, err, errcode.RefusedByState)
-		if !strings.Contains(err.Error(), b+" reigns in term 2") {
+		if !strings.Contains(err.Error(), b+" is primary in term 2") {
 			t.Error(err)
 		}
-		if rec := f.record(); rec.GetTerm() != 1 || f.Look(b).ReadOnly || !f.Look(c).Receiver {
+		if rec := f.record(); rec.GetTerm() != 1 || f.Inspect(b).ReadOnly || !f.Inspect(c).Receiver {
 			t.Errorf("%s has changed something: %v", kind, rec)
 		}
 	}
 }
 
-func TestPlannedFailureGivesTheReignBack(t *testing.T) {
+func TestPlannedFailureRollsBack(t *testing.T) {
 	boom := connect.NewError(connect.CodeInternal, errors.New("boom"))
 	tests := []struct {
 		name  string
 		setup func(*fixture)
 	}{
 		{"demote fails", func(f *fixture) { f.Do(a, func(s *orchtest.Server) { s.Fail("Demote", boom) }) }},
-		{"candidate does not get there", func(f *fixture) {
+		{"candidate does not catch up", func(f *fixture) {
 			f.Do(b, (*orchtest.Server).StopApplying)
 			f.Do(a, (*orchtest.Server).Write)
 		}},
@@ -230,14 +230,14 @@ func TestPlannedFailureGivesTheReignBack(t *testing.T) {
 				s.NewPrimary, s.Timeout = proto.String(b), durationpb.New(3*time.Second)
 			})
 			if err == nil {
-				t.Fatal("it succeeded")
+				t.Fatal("want an error")
 			}
-			f.wantReign(a, 1)
+			f.wantPrimary(a, 1)
 		})
 	}
 }
 
-// An answer of the topology that is lost, or a conflict that passes, does no harm: the record says what happened.
+// TestUncertainSwap checks that a lost topology response or a transient conflict is resolved by rereading the record.
 func TestUncertainSwap(t *testing.T) {
 	lost := errors.New("the answer was lost")
 	for name, fault := range map[string]func(write func() (int64, error)) (int64, error){
@@ -250,50 +250,50 @@ func TestUncertainSwap(t *testing.T) {
 			f.store.onRecord = fault
 			_, err := f.perform(reparent.Planned, to(b))
 			must(t, err)
-			f.wantReign(b, 2)
+			f.wantPrimary(b, 2)
 		})
 	}
 }
 
-func TestGoesForwardAfterTheSwap(t *testing.T) {
+func TestNoRollbackAfterSwap(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(b, func(s *orchtest.Server) {
 		s.Fail("Promote", connect.NewError(connect.CodeFailedPrecondition, errors.New("boom")))
 	})
 	w, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
-	if why, known := workflow.Facts(w.GetFacts()).Text(recovery.Unopened); !known || !strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
-		t.Errorf("that it is not open yet is told as %q", why)
+	if why, known := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !known || !strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
+		t.Errorf("reason for the read-only primary = %q", why)
 	}
 	if rec := f.record(); rec.GetPrimary() != b || rec.GetTerm() != 2 {
 		t.Errorf("record %v", rec)
 	}
-	if slices.Contains(f.Look(a).Calls, "UndoDemote") {
-		t.Error("the old primary was opened after the record had been swapped")
+	if slices.Contains(f.Inspect(a).Calls, "UndoDemote") {
+		t.Error("the old primary was reinstated after the record swap")
 	}
 }
 
-// Of two recoveries of a shard the first wins.
+// TestOneAtATime checks that a second recovery of a shard is rejected while the first is running.
 func TestOneAtATime(t *testing.T) {
 	f := newFixture(t, false)
-	lock, err := f.topo.Lock(t.Context(), topo.ShardLock("shop", "0"), "somebody", 5*time.Second)
+	lock, err := f.topo.Lock(t.Context(), topo.ShardLock("shop", "0"), "other node", 5*time.Second)
 	must(t, err)
 	first, err := f.node.Begin(t.Context(), f.request(reparent.Planned, to(b)))
 	must(t, err)
-	if _, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil)); !errcode.Has(err, errcode.WorkflowClaimed) {
+	if _, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil)); !errcode.Has(err, errcode.WorkflowConflict) {
 		t.Errorf("a second one: %v", err)
 	}
-	if calls := f.Look(a).Calls; len(calls) != 0 {
+	if calls := f.Inspect(a).Calls; len(calls) != 0 {
 		t.Errorf("without the shard's lock it called %v", calls)
 	}
 	lock.Unlock()
 	_, err = f.node.Journal().Follow(t.Context(), first.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	f.wantReign(b, 2)
+	f.wantPrimary(b, 2)
 }
 
-// TestPlannedWithoutNear: a hand-over does not depend on the replica that is to follow the new primary before it reigns.
-func TestPlannedWithoutNear(t *testing.T) {
+// TestPlannedWithoutPreattach checks that a planned reparent succeeds if no replica can be attached in advance.
+func TestPlannedWithoutPreattach(t *testing.T) {
 	for name, setup := range map[string]func(*orchtest.Server){
 		"it does not answer": (*orchtest.Server).Mute,
 		"it refuses": func(s *orchtest.Server) {
@@ -305,13 +305,13 @@ func TestPlannedWithoutNear(t *testing.T) {
 			f.Do(c, setup)
 			_, err := f.perform(reparent.Planned, to(b))
 			must(t, err)
-			f.wantReign(b, 2, c)
+			f.wantPrimary(b, 2, c)
 		})
 	}
 }
 
-// TestDrawnBack: whoever has followed the new primary before it reigned follows the old one again, also one that does not acknowledge for it.
-func TestDrawnBack(t *testing.T) {
+// TestPreattachRollback checks that a rollback points the preattached replica back at the old primary, even if it sends no ACKs to that primary.
+func TestPreattachRollback(t *testing.T) {
 	f := newFixture(t, false)
 	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(rec *topov1.Keyspace) error {
 		rec.Durability = topov1.Durability_DURABILITY_CROSS_CELL.Enum()
@@ -322,10 +322,10 @@ func TestDrawnBack(t *testing.T) {
 		s.NewPrimary, s.Timeout = proto.String(c), durationpb.New(3*time.Second)
 	})
 	if err == nil {
-		t.Fatal("it succeeded")
+		t.Fatal("want an error")
 	}
 	if did := steps(w); !slices.Contains(did, "draw near "+b) {
-		t.Errorf("nobody was drawn near: %q", did)
+		t.Errorf("no replica was preattached: %q", did)
 	}
-	f.wantReign(a, 1)
+	f.wantPrimary(a, 1)
 }

@@ -1,9 +1,6 @@
-// Package reparent changes who reigns over a shard. Each way of doing so is a kind of workflow: planned_reparent hands the reign over
-// from a primary that answers, emergency_reparent replaces one that is lost, initial_reparent gives a shard its first.
+// Package reparent changes the primary of a shard. It provides three workflow kinds: planned_reparent replaces a reachable primary, emergency_reparent replaces a failed one, and initial_reparent promotes the first one.
 //
-// Every step reads the shard anew by package survey, lets package recovery decide, and acts through the agents. The change of the
-// shard's record is the point of no return: what fails before it is taken back, what fails after it is finished by the agents,
-// which follow the record. Nothing here decides by itself that a primary must go, and nothing is remembered outside of the journal.
+// Each step rereads the shard with package discovery, gets its decisions from package recovery, and acts through the agents. Updating the shard record is the point of no return. A failure before it is rolled back. After it, the agents complete the reparent by converging on the record. The package does not detect failures, and all of its durable state is in the workflow journal.
 package reparent
 
 import (
@@ -27,7 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Names of the kinds.
+// Workflow kind names.
 const (
 	Planned   = string(analysis.PlannedReparent)
 	Emergency = string(analysis.EmergencyReparent)
@@ -35,57 +32,55 @@ const (
 )
 
 const (
-	// DefaultLimit is the time after which a reparent that has not passed the point of no return is taken back; MaxLimit is what may
-	// be asked for.
-	DefaultLimit = 30 * time.Second
-	MaxLimit     = 10 * time.Minute
+	// DefaultTimeout is the time after which a reparent that has not passed the point of no return is rolled back. MaxTimeout is the longest timeout that a request may set.
+	DefaultTimeout = 30 * time.Second
+	MaxTimeout     = 10 * time.Minute
 	// lockTTL is how long a shard stays locked when its holder dies.
 	lockTTL = 2 * time.Second
-	// callTime bounds one call of an agent that has to do something to its server.
-	callTime = 5 * time.Second
-	// pause is between two attempts at somebody who does not answer.
-	pause = 100 * time.Millisecond
+	// callTimeout limits one agent RPC that changes the server.
+	callTimeout = 5 * time.Second
+	// retryDelay is the time between attempts to reach an unresponsive peer.
+	retryDelay = 100 * time.Millisecond
 )
 
-// Deps are what the kinds work with.
+// Deps holds the dependencies of the reparent workflows.
 type Deps struct {
 	Topo   *topo.Topo
 	Agents survey.Agents
-	// Fence makes a tablet's server read-only over SQL, where neither its agent nor a replica's does, and says whether it was open.
-	// Reopen opens it again if it has not been restarted within the time since. Nil if this node has no account for it.
-	Fence  func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
-	Reopen func(ctx context.Context, t *topov1.Tablet, since time.Duration) error
-	// Refused says whether a host answers that nobody listens at an address HOST:PORT of it; Refused of this package if nil.
+	// Fence makes a tablet's server read-only over SQL when no agent can, and reports whether it was writable. Unfence makes it writable again, unless it has restarted within the duration since. Both are nil if this node has no suitable account.
+	Fence   func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
+	Unfence func(ctx context.Context, t *topov1.Tablet, since time.Duration) error
+	// Refused reports whether connections to HOST:PORT are refused. It defaults to the package function of the same name.
 	Refused func(ctx context.Context, addr string) bool
-	// Greets says whether a server sends a greeting to who connects to its address HOST:PORT; Greets of this package if nil.
-	Greets func(ctx context.Context, addr string) bool
-	// FollowTime is what the other tablets get to follow a primary that is open; 300 ms if zero. Their agents see to it by themselves too.
-	FollowTime time.Duration
+	// SendsHandshake reports whether the server at HOST:PORT sends a MySQL handshake. It defaults to the package function of the same name.
+	SendsHandshake func(ctx context.Context, addr string) bool
+	// RepointTimeout is how long to wait for replicas to be repointed once the primary is writable. The default is 300 ms. Their agents also repoint them on their own.
+	RepointTimeout time.Duration
 }
 
-// Kinds returns the kinds of this package.
+// Kinds returns the reparent workflow kinds.
 func Kinds(d Deps) []run.Kind {
 	if d.Refused == nil {
 		d.Refused = Refused
 	}
-	if d.Greets == nil {
-		d.Greets = Greets
+	if d.SendsHandshake == nil {
+		d.SendsHandshake = SendsHandshake
 	}
-	if d.FollowTime == 0 {
-		d.FollowTime = followTime
+	if d.RepointTimeout == 0 {
+		d.RepointTimeout = defaultRepointTimeout
 	}
-	all := newTurns()
+	queue := newPlannedQueue()
 	return []run.Kind{
-		kind{d, all, Planned, (*job).planned},
-		kind{d, all, Emergency, (*job).emergency},
-		kind{d, all, Initial, (*job).initial},
+		kind{d, queue, Planned, (*job).plannedSteps},
+		kind{d, queue, Emergency, (*job).emergencySteps},
+		kind{d, queue, Initial, (*job).initialSteps},
 	}
 }
 
-// kind is one of the kinds.
+// kind implements run.Kind for one type of reparent.
 type kind struct {
 	deps  Deps
-	turns turns
+	queue plannedQueue
 	name  string
 	steps func(*job) []run.Step
 }
@@ -96,34 +91,34 @@ func (k kind) Name() string { return k.name }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "a reparent has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a reparent has no operation "+name)
 	}
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
-		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be decoded")
 	}
-	limit := DefaultLimit
+	limit := DefaultTimeout
 	if spec.Timeout != nil {
 		limit = spec.GetTimeout().AsDuration()
 	}
 	switch {
 	case spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.Term == nil:
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of "+w.GetId()+" does not name keyspace, shard and term")
-	case limit <= 0 || limit > MaxLimit:
-		return run.Operation{}, errcode.New(errcode.BadConfig, fmt.Sprintf("timeout %s is not between 0 and %s", limit, MaxLimit))
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of "+w.GetId()+" must name a keyspace, shard and term")
+	case limit <= 0 || limit > MaxTimeout:
+		return run.Operation{}, errcode.New(errcode.BadConfig, fmt.Sprintf("timeout %s is not between 0 and %s", limit, MaxTimeout))
 	}
-	j := &job{Deps: k.deps, spec: spec, turns: k.turns, endTurn: func() {}}
+	j := &job{Deps: k.deps, spec: spec, queue: k.queue, releaseSlot: func() {}}
 	steps := k.steps(j)
 	for i := range steps {
 		steps[i].Do = withCode(steps[i].Do)
 	}
 	return run.Operation{
-		Steps: steps, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL, Limit: limit,
-		WayOut: "hand the reign back afterwards: pelorus reparent planned " + j.path(),
+		Steps: steps, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL, Timeout: limit,
+		CancelHint: "after it finishes, switch back with: pelorus reparent planned " + j.path(),
 	}, nil
 }
 
-// ErrorCode is the fact under which a step leaves the code of its error, for those who asked for the reparent.
+// ErrorCode is the workflow fact in which a failed step stores its error code for the requester.
 const ErrorCode = "error_code"
 
 func withCode(do func(context.Context, *run.Work) error) func(context.Context, *run.Work) error {
@@ -136,64 +131,64 @@ func withCode(do func(context.Context, *run.Work) error) func(context.Context, *
 	}
 }
 
-// job is the shard and what is wanted of it. It has no state that a step needs: it is made anew for each node that takes over.
+// job is one reparent of one shard. Its in-memory state is only an optimization, because a node that resumes the workflow creates a new job.
 type job struct {
 	Deps
 	spec *orchv1.RecoverySpec
-	// swapping is the shard with the reign that the record is being given; nil where it has to be read.
-	swapping atomic.Pointer[swapping]
-	// endTurn ends this job's turn of those in which writes are held back.
-	turns   turns
-	endTurn func()
-	// near says that a replica which acknowledges follows the next primary already. It is not known to who takes over.
-	near bool
+	// swapCache holds the records with the new term that the swap is writing. If it is nil, they must be read.
+	swapCache atomic.Pointer[cachedShard]
+	// queue serializes this node's planned reparents. releaseSlot gives up this job's slot in it.
+	queue       plannedQueue
+	releaseSlot func()
+	// preattached is true if a semi-sync replica already replicates from the candidate. It is lost when another node resumes the workflow.
+	preattached bool
 }
 
-// swapping is a shard as it was read for a new reign.
-type swapping struct {
-	seen survey.Shard
-	at   time.Time
+// cachedShard holds a shard's records and the time when they were read.
+type cachedShard struct {
+	shard survey.Shard
+	at    time.Time
 }
 
 func (j *job) path() string { return j.spec.GetKeyspace() + "/" + j.spec.GetShard() }
 
-func (j *job) surveyor() survey.Surveyor { return survey.Surveyor{Topo: j.Topo, Agents: j.Agents} }
+func (j *job) refresher() survey.Refresher { return survey.Refresher{Topo: j.Topo, Agents: j.Agents} }
 
-// records reads the shard's records. Once another reigns than when the reparent was decided, it never goes on.
+// records reads the shard's records. It fails permanently if the term has changed since the reparent was requested.
 func (j *job) records(ctx context.Context) (*survey.Shard, error) {
-	seen, err := j.surveyor().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
+	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
-		return nil, run.NeverHeals(err)
+		return nil, run.Permanent(err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if term := seen.Record.GetTerm(); term != j.spec.GetTerm() {
-		return nil, run.NeverHeals(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s is in term %d by now, and this was decided in term %d", j.path(), term, j.spec.GetTerm())))
+	if term := shard.Record.GetTerm(); term != j.spec.GetTerm() {
+		return nil, run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("shard %s is now in term %d, but the reparent was requested in term %d", j.path(), term, j.spec.GetTerm())))
 	}
-	return seen, nil
+	return shard, nil
 }
 
-// Facts that steps leave for later ones.
+// Names of the workflow facts that steps store for later steps.
 const (
-	// factNew is who is to reign, factCatchUp from whom it has to fetch something first.
+	// factNew is the selected candidate. factCatchUp is the tablet from which it must first catch up.
 	factNew     = "new_primary"
 	factCatchUp = "catch_up_from"
-	// factReceived is the position of all that the new primary has received, applied or not; absent if nobody knows.
+	// factReceived is the candidate's combined received and applied position. It is absent if unknown.
 	factReceived = "received"
-	// factInherits is the position with which the next reign begins; absent before the first.
-	factInherits = "inherits"
-	// factLease is the revision of the old reign's lease on which the change of the record depends; absent if on none.
+	// factPromotionPosition is the position at which the new term starts. It is absent for an initial reparent.
+	factPromotionPosition = "inherits"
+	// factLease is the revision of the old lease that the record swap requires. It is absent if the swap does not depend on the lease.
 	factLease = "lease_revision"
-	// factHandOver is the topov1.HandOver of a reign that was handed over; absent if nothing is known of its sessions.
-	factHandOver = "hand_over"
-	// factClosed is when the old primary's server, which was open, was closed from outside or an attempt at it failed in the middle; else absent.
-	factClosed = "closed_at"
+	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no idle sessions are known.
+	factIdleSessions = "hand_over"
+	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is absent otherwise.
+	factFencedAt = "closed_at"
 )
 
-// chosen writes down what was decided.
-func chosen(w *run.Work, p recovery.Plan) error {
+// recordPlan stores the selected candidate and the plan's notes in the journal.
+func recordPlan(w *run.Work, p recovery.Plan) error {
 	for _, note := range p.Notes {
 		w.Note(p.New, note)
 	}
@@ -204,25 +199,25 @@ func chosen(w *run.Work, p recovery.Plan) error {
 	return errors.Join(w.Set(factNew, workflow.Text(p.New)), w.Set(factCatchUp, from))
 }
 
-// successor is who is to reign, as an earlier step has decided.
+// successor returns the candidate that an earlier step selected.
 func successor(w *run.Work) (string, error) {
 	alias, ok := w.Facts().Text(factNew)
 	if !ok {
-		return "", run.NeverHeals(errors.New("nobody has been chosen to reign"))
+		return "", run.Permanent(errors.New("no candidate has been selected"))
 	}
 	return alias, nil
 }
 
-// wanted is who is to reign, and the shard as the records have it.
-func (j *job) wanted(ctx context.Context, w *run.Work) (next string, seen *survey.Shard, err error) {
+// successorAndShard returns the selected candidate and the shard's current records.
+func (j *job) successorAndShard(ctx context.Context, w *run.Work) (next string, shard *survey.Shard, err error) {
 	if next, err = successor(w); err != nil {
 		return "", nil, err
 	}
-	seen, err = j.records(ctx)
-	return next, seen, err
+	shard, err = j.records(ctx)
+	return next, shard, err
 }
 
-// sleep waits a moment and says whether to go on.
+// sleep waits for d. It returns false if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

@@ -15,46 +15,44 @@ import (
 	"connectrpc.com/connect"
 )
 
-// restoreTime is how long agents that do not answer are asked to take back what was done to them. Then the shard is given free,
-// because it may need another recovery, and they find out by themselves.
-const restoreTime = 5 * time.Second
+// rollbackTimeout limits the retries against unresponsive agents during a rollback. The shard is then released, because it may need another recovery, and those agents recover by themselves.
+const rollbackTimeout = 5 * time.Second
 
-// clockSkew is how far the clock of the control node that closed a server may be off that of the one which opens it again.
-const clockSkew = 5 * time.Second
+// maxClockSkew is the tolerated clock difference between the control node that fenced a server and the one that unfences it.
+const maxClockSkew = 5 * time.Second
 
-// giveBack lets the old primary reign on.
-func (j *job) giveBack(ctx context.Context, w *run.Work) error { return j.takeBack(ctx, w, false) }
+// undoDemote reinstates the old primary.
+func (j *job) undoDemote(ctx context.Context, w *run.Work) error { return j.rollBack(ctx, w, false) }
 
-// restore lets the old primary reign on, and the replicas receive from it again: also those that did not answer when they were told to
-// stop, because only the answer may have been lost.
-func (j *job) restore(ctx context.Context, w *run.Work) error { return j.takeBack(ctx, w, true) }
+// undoRevoke reinstates the old primary and restarts the replicas' receivers. This includes replicas that did not respond to StopReceiver, because only the response may have been lost.
+func (j *job) undoRevoke(ctx context.Context, w *run.Work) error { return j.rollBack(ctx, w, true) }
 
-// undone reads the shard for what takes something back. It is nil where there is nothing to take back any more.
-func (j *job) undone(ctx context.Context) (*survey.Shard, error) {
-	seen, err := j.surveyor().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
+// shardForRollback reads the shard's records. It returns nil if there is nothing left to roll back.
+func (j *job) shardForRollback(ctx context.Context) (*survey.Shard, error) {
+	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, nil // the shard was deleted
 	}
-	if err == nil && seen.Record.GetTerm() != j.spec.GetTerm() {
-		return nil, nil // another reign has begun, and agents follow that
+	if err == nil && shard.Record.GetTerm() != j.spec.GetTerm() {
+		return nil, nil // a new term has started, and the agents converge on it
 	}
-	return seen, err
+	return shard, err
 }
 
-func (j *job) takeBack(ctx context.Context, w *run.Work, receivers bool) error {
-	seen, err := j.undone(ctx)
-	if seen == nil || err != nil {
+func (j *job) rollBack(ctx context.Context, w *run.Work, receivers bool) error {
+	shard, err := j.shardForRollback(ctx)
+	if shard == nil || err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, restoreTime)
+	bounded, cancel := context.WithTimeout(ctx, rollbackTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	wg.Go(func() { // beside the agents, who need not wait for a slow topology
-		if err := j.Topo.AllowLease(bounded, j.spec.GetKeyspace(), j.spec.GetShard(), j.spec.GetTerm()); err != nil {
-			w.Note(seen.Record.GetPrimary(), "if its lease was taken away it gets another one after "+barTime.String()+": "+err.Error())
+	wg.Go(func() { // concurrently, so that a slow topology does not delay the agents
+		if err := j.Topo.UnblockLease(bounded, j.spec.GetKeyspace(), j.spec.GetShard(), j.spec.GetTerm()); err != nil {
+			w.Note(shard.Record.GetPrimary(), "could not unblock the lease; if it was revoked, it can be reacquired after "+leaseBlockTTL.String()+": "+err.Error())
 		}
 	})
-	err = j.restoreAll(bounded, w, seen, receivers)
+	err = j.rollBackTablets(bounded, w, shard, receivers)
 	wg.Wait()
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -62,59 +60,57 @@ func (j *job) takeBack(ctx context.Context, w *run.Work, receivers bool) error {
 	return nil
 }
 
-// restoreAll asks all agents at once, again and again until ctx ends.
-func (j *job) restoreAll(ctx context.Context, w *run.Work, seen *survey.Shard, receivers bool) error {
-	old := seen.Record.GetPrimary()
-	var whom []string
-	for alias := range seen.Tablets {
+// rollBackTablets rolls back all affected tablets concurrently and retries until ctx is done.
+func (j *job) rollBackTablets(ctx context.Context, w *run.Work, shard *survey.Shard, receivers bool) error {
+	old := shard.Record.GetPrimary()
+	var aliases []string
+	for alias := range shard.Tablets {
 		if alias == old || receivers {
-			whom = append(whom, alias)
+			aliases = append(aliases, alias)
 		}
 	}
-	return w.Each(ctx, whom, run.Enough{}, "the reign of "+old+" goes on", func(ctx context.Context, alias string) error {
+	return w.Each(ctx, aliases, run.Quorum{}, "reinstate "+old+" as primary", func(ctx context.Context, alias string) error {
 		for {
-			err := restoreOne(ctx, seen, alias)
-			if at, closed := w.Facts().Time(factClosed); closed && alias == old && err != nil && !connect.IsWireError(err) {
-				err = j.reopen(ctx, w, seen, at)
+			err := rollBackTablet(ctx, shard, alias)
+			if at, wasFenced := w.Facts().Time(factFencedAt); wasFenced && alias == old && err != nil && !connect.IsWireError(err) {
+				err = j.unfence(ctx, w, shard, at)
 			}
-			if err == nil || !sleep(ctx, pause) {
+			if err == nil || !sleep(ctx, retryDelay) {
 				return err
 			}
 		}
 	})
 }
 
-// reopen opens the server of the old primary that was closed from outside, and whose agent is dead or silent still: nothing else would until the agent
-// is started, and it was open before. Only where commits need an acknowledgement: if this comes late, when somebody else was chosen
-// after all, none is given.
-func (j *job) reopen(ctx context.Context, w *run.Work, seen *survey.Shard, closed time.Time) error {
-	old := seen.Record.GetPrimary()
-	if j.Reopen == nil || !durability.SemiSync(seen.Keyspace, records(seen), old) {
-		w.Note(old, "its server stays closed until its agent is started again")
+// unfence makes the old primary writable again if it was fenced remotely and its agent is still unreachable. Otherwise it would stay read-only until the agent restarts. This is done only under semi-sync: if the call is delayed until after another tablet is promoted, no commit can be acknowledged.
+func (j *job) unfence(ctx context.Context, w *run.Work, shard *survey.Shard, fencedAt time.Time) error {
+	old := shard.Record.GetPrimary()
+	if j.Unfence == nil || !durability.SemiSync(shard.Keyspace, records(shard), old) {
+		w.Note(old, "the server stays fenced until its agent is restarted")
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, fenceTime)
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	// A server that was started since must not be opened here: it may not wait for acknowledgements any more.
-	if err := j.Reopen(ctx, seen.Tablets[old].Record, max(0, time.Since(closed))+clockSkew); err != nil {
+	// Do not unfence a server that has restarted since, because semi-sync may no longer be enabled on it.
+	if err := j.Unfence(ctx, shard.Tablets[old].Record, max(0, time.Since(fencedAt))+maxClockSkew); err != nil {
 		return err
 	}
-	w.Note(old, "this control node has opened its server again")
+	w.Note(old, "this control node has unfenced the server")
 	return nil
 }
 
-// restoreOne takes back what was done to one tablet.
-func restoreOne(ctx context.Context, seen *survey.Shard, alias string) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+// rollBackTablet undoes the demotion of the primary or restarts the receiver of a replica.
+func rollBackTablet(ctx context.Context, shard *survey.Shard, alias string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var err error
-	if alias == seen.Record.GetPrimary() {
-		_, err = seen.Agent(alias).UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: seen.Record.Term}))
+	if alias == shard.Record.GetPrimary() {
+		_, err = shard.Agent(alias).UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: shard.Record.Term}))
 	} else {
-		_, err = seen.Agent(alias).StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: seen.Record.Term}))
+		_, err = shard.Agent(alias).StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: shard.Record.Term}))
 	}
-	if connect.CodeOf(err) == connect.CodeFailedPrecondition || err != nil && answered(err) {
-		return nil // it knows of a newer reign, or has written it down and its server is dead
+	if connect.CodeOf(err) == connect.CodeFailedPrecondition || err != nil && requestPersisted(err) {
+		return nil // it has a newer term, or persisted the request while its server is down
 	}
 	return err
 }

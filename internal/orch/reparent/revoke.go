@@ -31,116 +31,113 @@ import (
 )
 
 const (
-	// revokeTime is how long may pass until the old reign is certainly over: a lease that is not renewed any more lives for 3 s and
-	// etcd takes up to one more to notice; a promise counts for 2 s. The rest is for machines that are busy.
-	revokeTime = 12 * time.Second
-	// stopTime is what a replica gets to stop its receiver: one that is logging in at a silent source takes up to 6 s, and half as much is to spare.
-	stopTime = 9 * time.Second
-	// forceTime is how long force waits for the end of the reign.
-	forceTime = 2 * reign.Lease
-	// askTime is what agents get to say how their servers are.
-	askTime = 700 * time.Millisecond
-	// gentleTime is what a primary that lives gets to end its reign in order, and its replicas to receive the rest.
-	gentleTime = 3 * time.Second
-	// closeTime is what writes under way get to end in a server that has lost its agent, before its clients are cut off.
-	closeTime = time.Second
-	// knockTime is how long a connection to the old primary's agent may take before the agent counts as silent.
-	knockTime = 300 * time.Millisecond
-	// applyTime is what the new primary gets to apply what it has received before it is named. With revokeTime it stays under the
-	// limit of a reparent.
-	applyTime = 15 * time.Second
-	// fenceTime bounds one attempt to fence.
-	fenceTime = 2 * time.Second
-	// barTime is for how long a lease that was taken away is not given again if nobody is left to say so: a reparent is over by then.
-	barTime = DefaultLimit
+	// revokeTimeout limits the wait for proof that the old term has ended. An unrenewed lease lasts 3 s, etcd takes up to 1 s more to notice, and a lease grant lasts 2 s. The rest is margin for busy hosts.
+	revokeTimeout = 12 * time.Second
+	// stopReceiverTimeout limits stopping a receiver. That takes up to 6 s if the receiver is logging in to an unresponsive source. The rest is margin.
+	stopReceiverTimeout = 9 * time.Second
+	// forcedRevokeTimeout replaces revokeTimeout in a forced reparent.
+	forcedRevokeTimeout = 2 * reign.LeaseTTL
+	// statusTimeout limits a status request to an agent.
+	statusTimeout = 700 * time.Millisecond
+	// gracefulTimeout limits the graceful demotion of a live primary, and the wait for its replicas to catch up.
+	gracefulTimeout = 3 * time.Second
+	// remoteDrainTimeout is how long running writes may take to finish on a server without an agent before its clients are disconnected.
+	remoteDrainTimeout = time.Second
+	// dialTimeout is how long a connection to the old primary's agent may take before the agent counts as silent.
+	dialTimeout = 300 * time.Millisecond
+	// applyTimeout is how long the candidate may apply its relay log before the record swap. Together with revokeTimeout, it stays below DefaultTimeout.
+	applyTimeout = 15 * time.Second
+	// fenceTimeout limits one fencing attempt.
+	fenceTimeout = 2 * time.Second
+	// leaseBlockTTL is how long a revoked lease cannot be reacquired if no control node lifts the block. The reparent has ended by then.
+	leaseBlockTTL = DefaultTimeout
 )
 
-// revocation is the ending of a reign under way. What is found out is put into it by one goroutine alone: see news.
+// revocation is an attempt to end a primary term. Only one goroutine modifies its evidence, and the others send their results through updates.
 type revocation struct {
 	*job
-	w    *run.Work
-	seen *survey.Shard
-	old  string
-	// primary is the record of the old one, nil if it is registered no longer; alone says that its commits need no acknowledgement.
+	w     *run.Work
+	shard *survey.Shard
+	old   string
+	// primary is the old primary's record, or nil if it is no longer registered. async is true if its commits need no semi-sync ACK.
 	primary *topov1.Tablet
-	alone   bool
-	// replicas are all but the old primary, in order.
+	async   bool
+	// replicas lists all tablets except the old primary, in order.
 	replicas []string
-	// news are findings to be put in.
-	news chan func()
-	// known is what the rules go by: seen, with the statuses that came late.
+	// updates carries functions that gather runs to add evidence.
+	updates chan func()
+	// known is the input for candidate selection: shard, plus statuses that arrived late.
 	known recovery.Shard
 
-	ev     recovery.Evidence
-	ending recovery.Ending
-	// leaseRevision is that of the lease's record when nobody listened any more at the old primary; 0 if there was none.
+	ev      recovery.Evidence
+	termEnd recovery.TermEnd
+	// leaseRevision is the revision of the lease record when the old primary was found dead, or 0 if there was no lease.
 	leaseRevision int64
-	// tried says that the old primary's agent has been asked once.
-	tried bool
+	// fenceAttempted is true after the first request to the old primary's agent.
+	fenceAttempted bool
 }
 
-func newRevocation(j *job, w *run.Work, seen *survey.Shard) *revocation {
+func newRevocation(j *job, w *run.Work, shard *survey.Shard) *revocation {
 	r := &revocation{
-		job: j, w: w, seen: seen, old: seen.Record.GetPrimary(), news: make(chan func()),
-		primary: seen.Tablets[seen.Record.GetPrimary()].Record, alone: !durability.SemiSync(seen.Keyspace, records(seen), seen.Record.GetPrimary()),
-		ev: recovery.Evidence{Stopped: make(map[string]recovery.Received, len(seen.Tablets))},
+		job: j, w: w, shard: shard, old: shard.Record.GetPrimary(), updates: make(chan func()),
+		primary: shard.Tablets[shard.Record.GetPrimary()].Record, async: !durability.SemiSync(shard.Keyspace, records(shard), shard.Record.GetPrimary()),
+		ev: recovery.Evidence{Stopped: make(map[string]recovery.ReportedPosition, len(shard.Tablets))},
 	}
-	all := slices.Sorted(maps.Keys(seen.Tablets))
-	r.ending.Ending = reign.Ending{Primary: r.old, Tablets: all, Revocations: make(map[string]reign.Revocation, len(all))}
+	all := slices.Sorted(maps.Keys(shard.Tablets))
+	r.termEnd.Termination = reign.Termination{Primary: r.old, Tablets: all, Revocations: make(map[string]reign.Revocation, len(all))}
 	r.replicas = slices.DeleteFunc(slices.Clone(all), func(alias string) bool { return alias == r.old })
 	return r
 }
 
-// decide asks the rules who follows by what is known now.
+// decide selects a candidate with the current evidence.
 func (r *revocation) decide() (recovery.Plan, error) {
-	return recovery.Emergency(r.known, r.ev, r.spec.GetNewPrimary(), r.spec.GetForce())
+	return recovery.PlanEmergency(r.known, r.ev, r.spec.GetNewPrimary(), r.spec.GetForce())
 }
 
 const (
-	stopDetail  = "stop the receiver: nothing of the old primary comes in from here on"
-	fenceDetail = "fence, if it lives"
+	stopDetail  = "stop the receiver so that nothing more arrives from the old primary"
+	fenceDetail = "fence the server if it is running"
 )
 
-// dry lists what would be done, and decides by what was last reported.
-func (r *revocation) dry(ctx context.Context) error {
-	if t, ok := r.seen.Tablets[r.old]; ok && t.Status != nil {
+// dryRun lists the actions without performing them and selects a candidate from the latest statuses.
+func (r *revocation) dryRun(ctx context.Context) error {
+	if t, ok := r.shard.Tablets[r.old]; ok && t.Status != nil {
 		_ = r.w.Act(ctx, r.old, fenceDetail, nil)
 	}
 	for _, alias := range r.replicas {
-		t := r.seen.Tablets[alias]
+		t := r.shard.Tablets[alias]
 		rep := t.Status.GetReplication()
 		if t.Status == nil || rep == nil {
-			r.ev.Stopped[alias] = recovery.Received{Err: "it does not report how it replicates; " + t.Unreachable}
+			r.ev.Stopped[alias] = recovery.ReportedPosition{Err: "it did not report its replication status; " + t.Unreachable}
 			continue
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
-		r.ev.Stopped[alias] = recovery.Received{Received: rep.Received, Applied: rep.Applied}
+		r.ev.Stopped[alias] = recovery.ReportedPosition{Received: rep.Received, Applied: rep.Applied}
 		if _, unsure := t.Status.GetUnknowns()["replication.owed"]; unsure || rep.GetOwed() != "" {
-			r.ev.Stopped[alias] = recovery.Received{Applied: rep.Applied, Owed: rep.Owed, Incomplete: true}
+			r.ev.Stopped[alias] = recovery.ReportedPosition{Applied: rep.Applied, Required: rep.Owed, Incomplete: true}
 		}
 	}
 	plan, err := r.decide()
 	if err != nil {
 		return err
 	}
-	return chosen(r.w, plan)
+	return recordPlan(r.w, plan)
 }
 
-// perform ends the reign: all replicas at once are told to stop their receivers, while the old primary is fenced, or its death or
-// the end of its lease is made sure of. It returns as soon as enough is known by the rules; whoever is slow holds up nobody.
+// perform ends the term. It stops all replicas' receivers concurrently. Meanwhile it fences the old primary, or confirms that it is dead or that its lease has expired. It returns as soon as the evidence is sufficient, without waiting for slow tablets.
 func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof, error) {
-	limit := revokeTime
+	limit := revokeTimeout
 	if r.spec.GetForce() {
-		limit = forceTime
+		limit = forcedRevokeTimeout
 	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
-	// Whoever has removed the record of a primary, which takes force, has answered for it.
-	r.ending.Leases = r.primary == nil || r.leases(r.old)
+	// Deleting a primary's record requires force, so the operator has taken responsibility for that server.
+	r.termEnd.UsesLeases = r.primary == nil || r.usesLeases(r.old)
 	switch {
-	case r.seen.Tablets[r.old].Responding() == fact.True:
-		r.gently(bounded)
+	case r.shard.Tablets[r.old].Responding() == fact.True:
+		r.demoteGracefully(bounded)
 	case r.spec.GetCause() == string(analysis.PrimaryAgentDead):
-		r.closeServer(bounded)
+		r.fenceAgentless(bounded)
 	}
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -149,52 +146,52 @@ func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof
 	for _, alias := range r.replicas {
 		wg.Go(func() { r.stopReceiver(bounded, alias, demoted) })
 	}
-	if !r.ending.Fenced {
+	if !r.termEnd.Fenced {
 		wg.Go(func() { r.fence(bounded) })
 		wg.Go(func() { r.watchLease(bounded) })
-		if r.alone && r.primary != nil && !r.ending.Greets {
-			wg.Go(func() { r.watchGreeting(bounded) })
+		if r.async && r.primary != nil && !r.termEnd.ServerAlive {
+			wg.Go(func() { r.watchHandshake(bounded) })
 		}
-		if r.foundDead() {
+		if r.hostKnownDead() {
 			wg.Go(func() {
-				_, found := r.knock(bounded)
-				r.tell(bounded, found)
+				_, update := r.probeHost(bounded)
+				r.post(bounded, update)
 			})
 		}
 	}
-	plan, proof, err := r.gather(bounded, func() { wg.Go(func() { r.takeLeaseAway(bounded) }) })
-	if ctx.Err() != nil { // force is no reason to go on without the locks
+	plan, proof, err := r.gather(bounded, func() { wg.Go(func() { r.revokeLease(bounded) }) })
+	if ctx.Err() != nil { // never continue without the locks, even with force
 		return plan, proof, context.Cause(ctx)
 	}
 	return plan, proof, err
 }
 
-// unheard are the replicas that have not said what they have received.
-func (r *revocation) unheard() []string {
-	return slices.DeleteFunc(slices.Clone(r.replicas), r.ev.Heard)
+// unresponsive returns the replicas that have not reported their position.
+func (r *revocation) unresponsive() []string {
+	return slices.DeleteFunc(slices.Clone(r.replicas), r.ev.Responded)
 }
 
-// tell puts something in that was found out.
-func (r *revocation) tell(ctx context.Context, found func()) {
+// post sends an update to gather.
+func (r *revocation) post(ctx context.Context, update func()) {
 	select {
-	case r.news <- found:
+	case r.updates <- update:
 	case <-ctx.Done():
 	}
 }
 
-// gather takes the news in until enough is known. It has the lease taken away if that alone is in the way for long.
-func (r *revocation) gather(ctx context.Context, takeLeaseAway func()) (recovery.Plan, recovery.Proof, error) {
-	var hearing recovery.Hearing
+// gather applies updates until the evidence is sufficient. It calls revokeLease if the lease remains the only obstacle for too long.
+func (r *revocation) gather(ctx context.Context, revokeLease func()) (recovery.Plan, recovery.Proof, error) {
+	var waiter recovery.Waiter
 	for {
 		plan, refused := r.decide()
-		proof, at, why := r.ending.Over()
-		next, until := hearing.Next(recovery.Known{
-			Refused: refused != nil, Proof: proof, At: at, Clings: r.ending.Clings(), Heard: len(r.ev.Stopped) == len(r.replicas), Tried: r.tried,
+		proof, at, why := r.termEnd.Prove()
+		next, until := waiter.Next(recovery.Progress{
+			Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termEnd.OnlyLeaseRemains(), AllReplied: len(r.ev.Stopped) == len(r.replicas), FenceAttempted: r.fenceAttempted,
 		}, time.Now())
 		switch next {
 		case recovery.Wait:
-		case recovery.TakeLeaseAway:
-			takeLeaseAway()
+		case recovery.RevokeLease:
+			revokeLease()
 		default:
 			return plan, proof, refused
 		}
@@ -203,295 +200,287 @@ func (r *revocation) gather(ctx context.Context, takeLeaseAway func()) (recovery
 			due = time.After(time.Until(until))
 		}
 		select {
-		case found := <-r.news:
-			found()
+		case update := <-r.updates:
+			update()
 		case <-due:
 		case <-ctx.Done():
-			return r.late(plan, refused, why)
+			return r.onTimeout(plan, refused, why)
 		}
 	}
 }
 
-// late is the outcome when the time is over.
-func (r *revocation) late(plan recovery.Plan, refused error, why string) (recovery.Plan, recovery.Proof, error) {
+// onTimeout returns the result of a revocation that timed out.
+func (r *revocation) onTimeout(plan recovery.Plan, refused error, why string) (recovery.Plan, recovery.Proof, error) {
 	if why == "" {
-		why = "what proves it has not run out yet"
+		why = "the lease or a lease grant has not expired yet"
 	}
 	switch {
 	case refused != nil:
 		return plan, recovery.Unproven, refused
 	case r.spec.GetForce():
-		plan.Notes = append(plan.Notes, "forced although the old reign may not be over: "+why)
+		plan.Notes = append(plan.Notes, "forced although the old primary term may not be over: "+why)
 		return plan, recovery.Unproven, nil
 	}
-	return plan, recovery.Unproven, errcode.New(errcode.EvidenceMissing, "whether the reign of term "+
-		strconv.FormatUint(r.spec.GetTerm(), 10)+" is over: "+why)
+	return plan, recovery.Unproven, errcode.New(errcode.EvidenceMissing, "whether primary term "+
+		strconv.FormatUint(r.spec.GetTerm(), 10)+" has ended: "+why)
 }
 
-// gently ends the reign of a primary that lives in order: it is fenced first, so that the commits under way are acknowledged, and its
-// replicas receive what they lack.
-func (r *revocation) gently(ctx context.Context) {
+// demoteGracefully fences a live primary before the receivers are stopped, so that its pending commits are acknowledged and the replicas can catch up.
+func (r *revocation) demoteGracefully(ctx context.Context) {
 	var position string
 	err := r.w.Act(ctx, r.old, fenceDetail, func(ctx context.Context) (err error) {
-		ctx, cancel := context.WithTimeout(ctx, gentleTime)
+		ctx, cancel := context.WithTimeout(ctx, gracefulTimeout)
 		defer cancel()
-		position, _, err = r.fenceByAgent(ctx, r.seen, 0)
+		position, _, err = r.fenceByAgent(ctx, r.shard, 0)
 		return err
 	})
-	r.tried = true
+	r.fenceAttempted = true
 	if err != nil {
 		return
 	}
-	r.ending.Fenced, r.ev.Demoted = true, &position
+	r.termEnd.Fenced, r.ev.Demoted = true, &position
 }
 
-// closeServer closes a server that takes writes and has no agent, while its commits are still acknowledged, so that no client is left in doubt.
-func (r *revocation) closeServer(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, gentleTime)
+// fenceAgentless remotely fences a writable server whose agent is dead. It runs while the replicas still send ACKs, so that no client is left with an unknown commit outcome.
+func (r *revocation) fenceAgentless(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, gracefulTimeout)
 	defer cancel()
-	for i := 0; i < len(r.replicas) && r.primary != nil && !r.ending.Closed && ctx.Err() == nil; i++ {
-		r.ending.Closed = r.fenceFromOutside(ctx, r.primary, i, closeTime)
+	for i := 0; i < len(r.replicas) && r.primary != nil && !r.termEnd.RemotelyFenced && ctx.Err() == nil; i++ {
+		r.termEnd.RemotelyFenced = r.fenceRemotely(ctx, r.primary, i, remoteDrainTimeout)
 	}
 }
 
 // stopReceiver stops one replica's receiver.
 func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *string) {
-	var got recovery.Received
-	// The longest that a promise can bind. Agents of an older release confirm nobody's reign, but its primary goes on for as long after it has
-	// seen that they replicate from it.
-	bound := reign.Promise
+	var got recovery.ReportedPosition
+	// Assume the longest possible lease grant. Older agents issue none, but the primary keeps its leadership for the same time after it last saw them replicating.
+	grantLeft := reign.GrantTTL
 	err := r.w.Act(ctx, alias, stopDetail, func(ctx context.Context) error {
 		if demoted != nil {
-			waiting, cancel := context.WithTimeout(ctx, gentleTime)
-			_ = reach(waiting, r.seen, alias, *demoted) // what it has in the end is what counts
+			waitCtx, cancel := context.WithTimeout(ctx, gracefulTimeout)
+			_ = waitForPosition(waitCtx, r.shard, alias, *demoted) // best effort; the reported position decides
 			cancel()
 		}
-		ctx, cancel := context.WithTimeout(ctx, stopTime)
+		ctx, cancel := context.WithTimeout(ctx, stopReceiverTimeout)
 		defer cancel()
-		resp, err := r.seen.Agent(alias).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: r.spec.Term}))
+		resp, err := r.shard.Agent(alias).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: r.spec.Term}))
 		if err != nil {
 			return err
 		}
-		got = recovery.Received{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Owed: resp.Msg.Owed, Incomplete: resp.Msg.GetIncomplete()}
+		got = recovery.ReportedPosition{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.Owed, Incomplete: resp.Msg.GetIncomplete()}
 		if resp.Msg.ConfirmedFor != nil {
-			bound = resp.Msg.GetConfirmedFor().AsDuration()
+			grantLeft = resp.Msg.GetConfirmedFor().AsDuration()
 		}
 		return nil
 	})
 	if err != nil {
 		got.Err = err.Error()
 	}
-	revoked := reign.Revocation{At: time.Now(), BoundFor: &bound}
-	known := r.seen.Tablets[alias]
-	if err == nil && known.Status.GetServer().GetVersion() == "" { // it was busy or just starting when all were asked, and without its word nobody may reign
-		asking, cancel := context.WithTimeout(ctx, askTime)
-		if resp, err := r.seen.Agent(alias).GetFullStatus(asking, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err == nil {
+	revoked := reign.Revocation{At: time.Now(), GrantRemaining: &grantLeft}
+	known := r.shard.Tablets[alias]
+	if err == nil && known.Status.GetServer().GetVersion() == "" { // it missed the first poll, and selection needs its version
+		pollCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+		if resp, err := r.shard.Agent(alias).GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err == nil {
 			known.Status, known.Unreachable = resp.Msg.GetStatus(), ""
 		}
 		cancel()
 	}
-	r.tell(ctx, func() {
+	r.post(ctx, func() {
 		r.known.Tablets[alias] = known
 		r.ev.Stopped[alias] = got
-		if err == nil || answered(err) && r.leases(alias) {
-			r.ending.Revocations[alias] = revoked
+		if err == nil || requestPersisted(err) && r.usesLeases(alias) {
+			r.termEnd.Revocations[alias] = revoked
 		}
 	})
 }
 
-// leases says whether a tablet's agent is known to be of a release with leases: as a primary's it closes its server when it has none. As a
-// replica's it is asked by the primary for its word, and never gives it again once it was told to stop its receiver, whatever its server does. Of
-// an older one the primary counts on what it sees: that its server goes on receiving.
-func (r *revocation) leases(alias string) bool {
-	t := r.seen.Tablets[alias]
+// usesLeases reports whether a tablet's agent is known to support leases. On a primary, such an agent fences its server when it loses the lease. On a replica, it stops issuing lease grants once it is asked to stop its receiver, even if the stop fails. For an older replica agent, the primary instead relies on seeing that the server still replicates.
+func (r *revocation) usesLeases(alias string) bool {
+	t := r.shard.Tablets[alias]
 	return evidence.HoldsLeases(evidence.Observation{Record: t.Record, Status: t.Status})
 }
 
-// answered says whether an agent has answered that it could not do something to its server. It has written down before what was
-// wanted of it, and goes by that: that the reign is not to be opened again, or not to be confirmed. That holds for all releases.
-func answered(err error) bool {
+// requestPersisted reports whether err is the agent's own response that it could not act on its server. Agents of all releases persist the request first and honor it later. They do not make the server writable again in this term, or confirm the primary's leadership.
+func requestPersisted(err error) bool {
 	code := connect.CodeOf(err)
 	return connect.IsWireError(err) && (code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded)
 }
 
-// watchLease notes whether somebody holds the lease of the reign.
+// watchLease tracks whether the primary lease is held.
 func (r *revocation) watchLease(ctx context.Context) {
 	for rec := range r.Topo.WatchLease(ctx, r.spec.GetKeyspace(), r.spec.GetShard()) {
-		var gone, binds time.Time
+		var gone, validUntil time.Time
 		if rec == nil {
 			gone = time.Now()
-			binds = gone.Add(r.leaseBinds(ctx))
+			validUntil = gone.Add(r.revokedLeaseValidity(ctx))
 		}
-		r.tell(ctx, func() { r.ending.LeaseGone, r.ending.LeaseBinds = gone, binds })
+		r.post(ctx, func() { r.termEnd.LeaseGoneAt, r.termEnd.LeaseValidUntil = gone, validUntil })
 	}
 }
 
-// leaseBinds asks whether the lease was taken away, by this node or one that did this before, until that is known.
-func (r *revocation) leaseBinds(ctx context.Context) time.Duration {
+// revokedLeaseValidity returns how long the old primary may still rely on a lease that this or an earlier control node revoked. It retries until the topology responds.
+func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 	for {
-		boundFor, err := r.Topo.LeaseBinds(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm())
-		if err == nil || !sleep(ctx, pause) {
-			return boundFor
+		validFor, err := r.Topo.RevokedLeaseTTL(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm())
+		if err == nil || !sleep(ctx, retryDelay) {
+			return validFor
 		}
 	}
 }
 
-// takeLeaseAway ends the lease of a primary that renews it, and that nobody reaches. Its agent closes the server when it finds that out, or at the latest
-// when the lease that it counts on would have ended.
-func (r *revocation) takeLeaseAway(ctx context.Context) {
-	_ = r.w.Act(ctx, r.old, "take its lease away: it renews that, and nobody reaches it", func(ctx context.Context) error {
-		bar, err := r.Topo.Grant(ctx, barTime)
+// revokeLease revokes the lease of an unreachable primary that keeps renewing it. The agent fences its server when it notices, and at the latest when the lease would have expired.
+func (r *revocation) revokeLease(ctx context.Context) {
+	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable", func(ctx context.Context) error {
+		blockLease, err := r.Topo.Grant(ctx, leaseBlockTTL)
 		if err != nil {
 			return err
 		}
-		return r.Topo.TakeLeaseAway(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm(), bar, r.w.Fence()...)
+		return r.Topo.RevokePrimaryLease(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm(), blockLease, r.w.Fence()...)
 	})
 }
 
-// ask asks all agents how their servers are, but not that of the old primary if its host does not even answer a knock: nobody is to
-// be waited for then, because an agent that is silent and holds no lease has closed its server.
-func (r *revocation) ask(ctx context.Context) {
-	primary, registered := r.seen.Tablets[r.old]
-	silent, found := r.foundDead(), func() {}
+// pollStatus fetches the status of all agents. It skips the old primary if its host does not respond to a TCP connection. Waiting for it is unnecessary, because a silent agent without a lease has fenced its server.
+func (r *revocation) pollStatus(ctx context.Context) {
+	primary, registered := r.shard.Tablets[r.old]
+	silent, update := r.hostKnownDead(), func() {}
 	var wg sync.WaitGroup
 	if registered && !silent {
-		wg.Go(func() { silent, found = r.knock(ctx) })
+		wg.Go(func() { silent, update = r.probeHost(ctx) })
 	}
-	r.seen.AskReplicas(ctx, askTime)
+	r.shard.PollReplicas(ctx, statusTimeout)
 	wg.Wait()
-	found()
+	update()
 	switch {
 	case !registered:
 	case silent:
-		primary.Unreachable = "its host does not answer"
-		r.seen.Tablets[r.old] = primary
+		primary.Unreachable = "its host does not respond"
+		r.shard.Tablets[r.old] = primary
 	default:
-		r.seen.AskOne(ctx, askTime, r.old)
+		r.shard.PollOne(ctx, statusTimeout, r.old)
 	}
-	r.known = r.seen.Shard
-	r.known.Tablets = maps.Clone(r.seen.Tablets)
+	r.known = r.shard.Shard
+	r.known.Tablets = maps.Clone(r.shard.Tablets)
 }
 
-// foundDead says that whoever began this has just heard nothing of the old primary's host, so that nobody need wait for a knock; who goes on with
-// it later has not. If it is back by now fence ends its reign. Where commits need no acknowledgement its replicas should receive the rest first.
-func (r *revocation) foundDead() bool {
-	return r.primary != nil && !r.alone && r.w.Attempt() == 1 && r.spec.GetCause() == string(analysis.PrimaryHostDead)
+// hostKnownDead reports whether the orchestrator has just found the old primary's host unreachable, so that there is no need to wait for probeHost. If the host has returned, fence ends its term. The result is false on a retry, when the finding may be stale. It is also false without semi-sync, where the replicas should first receive the remaining transactions.
+func (r *revocation) hostKnownDead() bool {
+	return r.primary != nil && !r.async && r.w.Attempt() == 1 && r.spec.GetCause() == string(analysis.PrimaryHostDead)
 }
 
-// knock finds out whether somebody listens at the agent of the old primary, and says whether not even its host answers. Where commits need no
-// acknowledgement it looks at the server too: if that greets, it is the agent alone that is silent and may stand still, so fence
-// has to close the server. What it has found is to be put in.
-func (r *revocation) knock(ctx context.Context) (silent bool, found func()) {
-	bounded, cancel := context.WithTimeout(ctx, knockTime)
+// probeHost connects to the old primary's agent port and reports whether the host is silent. Without semi-sync it also probes the server. A handshake means that only the agent is silent, and possibly paused, so the server must be fenced remotely. The caller must apply the returned update.
+func (r *revocation) probeHost(ctx context.Context) (silent bool, update func()) {
+	bounded, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	greets := make(chan bool, 1) // at the same time, since a silent agent takes all of it
-	go func() { greets <- r.alone && r.Greets(bounded, address(r.primary, r.primary.GetMysqlPort())) }()
+	handshake := make(chan bool, 1) // concurrently, since a silent agent uses the whole timeout
+	go func() {
+		handshake <- r.async && r.SendsHandshake(bounded, address(r.primary, r.primary.GetMysqlPort()))
+	}()
 	if r.Refused(bounded, address(r.primary, r.primary.GetAgentPort())) {
-		return false, func() {} // fence goes on to its server
+		return false, func() {} // fence checks the server
 	}
 	silent = bounded.Err() != nil
-	there := <-greets
+	alive := <-handshake
 	return silent, func() {
-		if r.ending.Greets = there; !there && r.ending.AgentGone == fact.Unknown {
-			r.ending.AgentGone = fact.False
+		if r.termEnd.ServerAlive = alive; !alive && r.termEnd.AgentGone == fact.Unknown {
+			r.termEnd.AgentGone = fact.False
 		}
 	}
 }
 
-// watchGreeting notes when the old primary's server greets after all: it stood still or was cut off at the knock, and is back before the lease has ended.
-func (r *revocation) watchGreeting(ctx context.Context) {
-	for sleep(ctx, pause) {
-		bounded, cancel := context.WithTimeout(ctx, knockTime)
-		there := r.Greets(bounded, address(r.primary, r.primary.GetMysqlPort()))
+// watchHandshake detects an old primary's server that was paused or partitioned during probeHost and returns before the lease expires.
+func (r *revocation) watchHandshake(ctx context.Context) {
+	for sleep(ctx, retryDelay) {
+		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
+		alive := r.SendsHandshake(bounded, address(r.primary, r.primary.GetMysqlPort()))
 		cancel()
-		if there {
-			r.tell(ctx, func() { r.ending.Greets = true })
+		if alive {
+			r.post(ctx, func() { r.termEnd.ServerAlive = true })
 			return
 		}
 	}
 }
 
-// fence tries to end the reign at the old primary itself, until it has or is told to stop: by its agent, or else at its server.
+// fence tries to fence the old primary, through its agent or else remotely, until it succeeds or ctx is done.
 func (r *revocation) fence(ctx context.Context) {
-	primary, registered := r.seen.Tablets[r.old]
+	primary, registered := r.shard.Tablets[r.old]
 	if !registered {
-		r.tell(ctx, func() { r.tried, r.ending.AgentGone = true, fact.False })
+		r.post(ctx, func() { r.fenceAttempted, r.termEnd.AgentGone = true, fact.False })
 		return
 	}
-	closed := r.ending.Closed
+	remotelyFenced := r.termEnd.RemotelyFenced
 	for i := 0; ; i++ {
 		_, revision, leaseErr := r.Topo.Lease(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
-		what, position := r.fenceOnce(ctx, primary.Record)
-		if what == allGone && (leaseErr != nil && !errors.Is(leaseErr, topo.ErrNotFound)) {
-			what = agentGone // without the lease's revision its death is no proof
+		result, position := r.fenceOnce(ctx, primary.Record)
+		if result == processesDown && (leaseErr != nil && !errors.Is(leaseErr, topo.ErrNotFound)) {
+			result = agentDown // death is no proof without the lease revision
 		}
-		if (what == silent || what == agentGone) && !closed {
-			closed = r.fenceFromOutside(ctx, primary.Record, i, 0)
+		if (result == agentSilent || result == agentDown) && !remotelyFenced {
+			remotelyFenced = r.fenceRemotely(ctx, primary.Record, i, 0)
 		}
-		closedByNow := closed // the next attempt may be under way when this is put in
-		r.tell(ctx, func() {
-			r.tried = true
-			r.ending.AgentGone, r.ending.Closed = fact.Of(what == agentGone), closedByNow
-			switch what {
+		fencedNow := remotelyFenced // copy, since the next attempt may overlap the update
+		r.post(ctx, func() {
+			r.fenceAttempted = true
+			r.termEnd.AgentGone, r.termEnd.RemotelyFenced = fact.Of(result == agentDown), fencedNow
+			switch result {
 			case fenced:
-				r.ending.Fenced, r.ev.Demoted = true, position
-			case allGone:
-				r.ending.Dead, r.leaseRevision = true, revision
+				r.termEnd.Fenced, r.ev.Demoted = true, position
+			case processesDown:
+				r.termEnd.Dead, r.leaseRevision = true, revision
 			}
 		})
-		if what == fenced || what == allGone || !sleep(ctx, pause) {
+		if result == fenced || result == processesDown || !sleep(ctx, retryDelay) {
 			return
 		}
 	}
 }
 
-// standing is what came of an attempt to fence the old primary.
-type standing uint8
+// fenceResult is the result of an attempt to fence the old primary.
+type fenceResult uint8
 
 const (
-	silent    standing = iota // its agent does not answer
-	trying                    // its agent knows that it must not reign, and has not closed its server yet
-	fenced                    // its server is closed or down, and its agent does not open it in this term again
-	agentGone                 // nobody listens at its agent
-	allGone                   // and nobody at its server
+	agentSilent   fenceResult = iota // the agent does not respond
+	fencePending                     // the agent accepted the demotion but has not fenced the server yet
+	fenced                           // the server is fenced or down, and stays read-only in this term
+	agentDown                        // the agent's port refuses connections
+	processesDown                    // the agent's and the server's ports refuse connections
 )
 
-// fenceOnce returns the final position too, if the agent has told it.
-func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (standing, *string) {
-	ctx, cancel := context.WithTimeout(ctx, fenceTime)
+// fenceOnce makes one attempt through the agent. It also returns the final position if the agent reported one.
+func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fenceResult, *string) {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	position, _, err := r.fenceByAgent(ctx, r.seen, 0)
+	position, _, err := r.fenceByAgent(ctx, r.shard, 0)
 	switch {
 	case err == nil:
 		r.w.Note(r.old, "its agent has fenced it")
 		return fenced, &position
-	case answered(err) && !r.down(ctx):
-		return trying, nil
-	case answered(err):
-		r.w.Note(r.old, "its server is down, and its agent does not open it in this term again")
+	case requestPersisted(err) && !r.serverDown(ctx):
+		return fencePending, nil
+	case requestPersisted(err):
+		r.w.Note(r.old, "its server is down, and its agent will not make it writable again in this term")
 		return fenced, nil
 	case !errors.Is(err, syscall.ECONNREFUSED):
-		return silent, nil
+		return agentSilent, nil
 	case r.serverRefuses(ctx, primary):
-		r.w.Note(r.old, "nobody listens at its server and its agent, and their host says so")
-		return allGone, nil
+		r.w.Note(r.old, "its server and agent refuse connections")
+		return processesDown, nil
 	}
-	return agentGone, nil
+	return agentDown, nil
 }
 
-// serverRefuses says whether a tablet's host answers that nobody listens at its server.
+// serverRefuses reports whether connections to a tablet's MySQL port are refused.
 func (j *job) serverRefuses(ctx context.Context, t *topov1.Tablet) bool {
 	return j.Refused(ctx, address(t, t.GetMysqlPort()))
 }
 
-// address is that of a port on a tablet's host.
+// address returns HOST:PORT for a port on a tablet's host.
 func address(t *topov1.Tablet, port uint32) string {
 	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(port), 10))
 }
 
-// down says whether the agent of the old primary sees that its server does not run, or only comes up: it comes up closed.
-func (r *revocation) down(ctx context.Context) bool {
-	resp, err := r.seen.Agent(r.old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+// serverDown reports whether the old primary's agent finds its server stopped or starting. A server always starts read-only.
+func (r *revocation) serverDown(ctx context.Context) bool {
+	resp, err := r.shard.Agent(r.old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return false
 	}
@@ -499,68 +488,64 @@ func (r *revocation) down(ctx context.Context) bool {
 	return sv != nil && sv.Responding != nil && !sv.GetResponding() && (sv.Running != nil && !sv.GetRunning() || sv.GetStarting())
 }
 
-// fenceFromOutside has the old primary's server closed over SQL: by the agents of the replicas in turn, which give writes under way patience to end, and by
-// this node itself.
-func (r *revocation) fenceFromOutside(ctx context.Context, primary *topov1.Tablet, attempt int, patience time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, fenceTime)
+// fenceRemotely fences the old primary's server over SQL and reports whether it succeeded. Successive attempts rotate through the replicas' agents and then this node. The agents give running writes drainFor to finish.
+func (r *revocation) fenceRemotely(ctx context.Context, primary *topov1.Tablet, attempt int, drainFor time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	if turn := attempt % (len(r.replicas) + 1); turn < len(r.replicas) {
-		by := r.replicas[turn]
-		resp, err := r.seen.Agent(by).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.old, Patience: durationpb.New(patience)}))
+	if index := attempt % (len(r.replicas) + 1); index < len(r.replicas) {
+		by := r.replicas[index]
+		resp, err := r.shard.Agent(by).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.old, Patience: durationpb.New(drainFor)}))
 		if err != nil {
-			r.touched(ctx, wasOpen(err))
+			r.recordRemoteFence(ctx, wasWritable(err))
 			return false
 		}
-		r.touched(ctx, resp.Msg.GetWasOpen())
-		if !resp.Msg.GetReadOnly() && !r.seen.BlockedIsClosed() {
+		r.recordRemoteFence(ctx, resp.Msg.GetWasOpen())
+		if !resp.Msg.GetReadOnly() && !r.shard.PartialFenceIsSafe() {
 			return false
 		}
-		r.w.Note(r.old, "the agent of "+by+" has closed its server")
+		r.w.Note(r.old, "the agent of "+by+" has fenced its server")
 		return true
 	}
 	if r.Fence == nil {
 		return false
 	}
-	open, err := r.Fence(ctx, primary)
-	r.touched(ctx, open)
-	if err != nil && !(errors.Is(err, fence.ErrBlocked) && r.seen.BlockedIsClosed()) {
+	writable, err := r.Fence(ctx, primary)
+	r.recordRemoteFence(ctx, writable)
+	if err != nil && !(errors.Is(err, fence.ErrBlocked) && r.shard.PartialFenceIsSafe()) {
 		return false
 	}
-	r.w.Note(r.old, "this control node has closed its server")
+	r.w.Note(r.old, "this control node has fenced its server")
 	return true
 }
 
-// wasOpen says whether a server was open that an agent has failed to fence, which may have left it without clients, or closed. Agents of older
-// releases do not say.
-func wasOpen(err error) bool {
+// wasWritable reports whether the server was writable before a failed FenceServer call, which may have disconnected its clients or left it fenced. Older agents do not report this.
+func wasWritable(err error) bool {
 	failed := (*connect.Error)(nil)
 	if !errors.As(err, &failed) {
 		return false
 	}
 	for _, detail := range failed.Details() {
 		if v, err := detail.Value(); err == nil {
-			if how, ok := v.(*tabletv1.FenceServerResponse); ok {
-				return how.GetWasOpen()
+			if resp, ok := v.(*tabletv1.FenceServerResponse); ok {
+				return resp.GetWasOpen()
 			}
 		}
 	}
 	return false
 }
 
-// touched notes that somebody has closed the old primary's server, or failed in the middle of it, and whether that was open: then it is to
-// be opened again if the reign does not end after all.
-func (r *revocation) touched(ctx context.Context, wasOpen bool) {
-	if !wasOpen {
+// recordRemoteFence stores in the journal that a writable old primary was fenced remotely, fully or partially. A rollback then unfences it.
+func (r *revocation) recordRemoteFence(ctx context.Context, writable bool) {
+	if !writable {
 		return
 	}
-	if err := errors.Join(r.w.Set(factClosed, workflow.Time(time.Now())), r.w.Save(ctx)); err != nil {
-		r.w.Note(r.old, "it is not on record that it was open: "+err.Error())
+	if err := errors.Join(r.w.Set(factFencedAt, workflow.Time(time.Now())), r.w.Save(ctx)); err != nil {
+		r.w.Note(r.old, "failed to record that the server was writable: "+err.Error())
 	}
 }
 
-// Greets says whether a server sends anything to who connects to an address, as servers do before they are asked: one that stands still
-// does not.
-func Greets(ctx context.Context, addr string) bool {
+// SendsHandshake reports whether the server at addr sends any data on a new connection. A running MySQL server sends its handshake first, and a paused one sends nothing.
+func SendsHandshake(ctx context.Context, addr string) bool {
 	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return false
@@ -569,16 +554,16 @@ func Greets(ctx context.Context, addr string) bool {
 	if end, ok := ctx.Deadline(); ok && c.SetReadDeadline(end) != nil {
 		return false
 	}
-	n, _ := c.Read(make([]byte, 1)) // an error is silence
+	n, _ := c.Read(make([]byte, 1)) // an error counts as no data
 	return n > 0
 }
 
-// Refused says whether a host answers that nobody listens at one of its ports.
+// Refused reports whether a TCP connection to addr is refused.
 func Refused(ctx context.Context, addr string) bool {
 	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return errors.Is(err, syscall.ECONNREFUSED)
 	}
-	_ = c.Close() // it was opened to see that somebody listens
+	_ = c.Close() // the connection was only a probe
 	return false
 }

@@ -12,8 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 )
 
-// TestSweep lets the control node die at the points of every kind, forwards and on the way back: in the end another reigns and all
-// follow, or everything is as it was. A run tries every third point, the long form all of them.
+// TestSweep crashes the control node at the failpoints of each kind of reparent, including during rollback. The shard must end up fully reparented or unchanged. The short run tests every third failpoint, and the long run all of them.
 func TestSweep(t *testing.T) {
 	every := 3
 	if os.Getenv("PELORUS_LONG") != "" {
@@ -27,7 +26,7 @@ func TestSweep(t *testing.T) {
 		{"planned", reparent.Planned, false, func(*fixture) {}},
 		{"initial", reparent.Initial, true, func(*fixture) {}},
 		{"emergency, the server is dead", reparent.Emergency, false, func(f *fixture) { f.Do(a, (*orchtest.Server).Kill) }},
-		{"emergency, the primary lives", reparent.Emergency, false, func(*fixture) {}},
+		{"emergency, the primary is alive", reparent.Emergency, false, func(*fixture) {}},
 		{"emergency, catches up", reparent.Emergency, false, func(f *fixture) {
 			f.readOnlyTablet(c)
 			f.Do(b, (*orchtest.Server).Lag)
@@ -37,7 +36,7 @@ func TestSweep(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			workflowtest.Sweep(t, workflowtest.Options{Every: every, Random: 20}, func(t *testing.T) workflowtest.Trial {
-				f := newWorld(t, tt.fresh)
+				f := newIdleFixture(t, tt.fresh)
 				tt.setup(f)
 				kinds := map[string]run.Kind{}
 				for _, k := range reparent.Kinds(f.deps) {
@@ -61,13 +60,13 @@ func TestSweep(t *testing.T) {
 	}
 }
 
-// state is all that a reparent may change, in words.
+// state formats everything that a reparent may change.
 func (f *fixture) state(t *testing.T) string {
 	t.Helper()
 	rec := f.record()
 	text := fmt.Sprintf("%s in term %d", rec.GetPrimary(), rec.GetTerm())
 	for _, alias := range []string{a, b, c} {
-		v := f.Look(alias)
+		v := f.Inspect(alias)
 		tablet, _, err := f.topo.TabletByAlias(t.Context(), alias)
 		must(t, err)
 		text += fmt.Sprintf("\n%s %s: read-only %v, receives %v from %q, demoted %v", alias, tablet.GetType(), v.ReadOnly, v.Receiver, v.Source, v.Demoted)

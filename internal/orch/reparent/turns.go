@@ -8,30 +8,28 @@ import (
 )
 
 const (
-	// turnTime is how long a hand-over may keep the others waiting: what open transactions get, and ten times what the rest needs.
-	turnTime = drain + time.Second
-	// turnWait is how long one waits for the others before it goes on beside them.
-	turnWait = 5 * time.Second
+	// maxSlotHold is how long a planned reparent may block the others: the drain timeout plus ten times what the remaining work needs.
+	maxSlotHold = drainTimeout + time.Second
+	// maxSlotWait is how long a planned reparent waits for the slot before it proceeds without it.
+	maxSlotWait = 5 * time.Second
 )
 
-// turns lets the hand-overs of one node come one after the other. Each then holds back its shard's writes for as long as it needs alone, and not
-// for as long as all of them need together: they share this node, the topology, and often the servers' machines. What is left to be done when the new
-// primary is open belongs to the turn: it costs the machines as much as what came before. An emergency waits for nobody.
-type turns struct {
+// plannedQueue serializes the planned reparents of one control node. They share the node, the topology and often the database hosts, so running them together would buffer each shard's writes for longer. A reparent keeps the slot for the work after the promotion, which loads the hosts just as much. Emergency reparents bypass the queue.
+type plannedQueue struct {
 	slot    chan struct{}
 	waiting *atomic.Int32
 }
 
-func newTurns() turns { return turns{make(chan struct{}, 1), new(atomic.Int32)} }
+func newPlannedQueue() plannedQueue { return plannedQueue{make(chan struct{}, 1), new(atomic.Int32)} }
 
-// awaited says whether others wait for their turn.
-func (t turns) awaited() bool { return t.waiting.Load() > 0 }
+// hasWaiters reports whether other reparents are waiting for the slot.
+func (t plannedQueue) hasWaiters() bool { return t.waiting.Load() > 0 }
 
-// take waits for the turn. It ends with the first call of end, or after turnTime. Whoever gets none in time goes on without.
-func (t turns) take(ctx context.Context) (end func()) {
+// acquire waits for the slot, which is freed by the first call of release or after maxSlotHold. If the wait times out, the caller proceeds without the slot.
+func (t plannedQueue) acquire(ctx context.Context) (release func()) {
 	t.waiting.Add(1)
 	defer t.waiting.Add(-1)
-	limit := time.NewTimer(turnWait)
+	limit := time.NewTimer(maxSlotWait)
 	defer limit.Stop()
 	select {
 	case t.slot <- struct{}{}:
@@ -40,10 +38,10 @@ func (t turns) take(ctx context.Context) (end func()) {
 	case <-ctx.Done():
 		return func() {}
 	}
-	give := sync.OnceFunc(func() { <-t.slot })
-	late := time.AfterFunc(turnTime, give)
+	free := sync.OnceFunc(func() { <-t.slot })
+	expiry := time.AfterFunc(maxSlotHold, free)
 	return func() {
-		late.Stop()
-		give()
+		expiry.Stop()
+		free()
 	}
 }

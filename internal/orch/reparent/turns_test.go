@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-func TestTurns(t *testing.T) {
+func TestPlannedQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		all := newTurns()
+		queue := newPlannedQueue()
 		begin := time.Now()
 		waited := func(what string, want time.Duration) {
 			t.Helper()
@@ -18,25 +18,25 @@ func TestTurns(t *testing.T) {
 			}
 			begin = time.Now()
 		}
-		first := all.take(t.Context())
+		first := queue.acquire(t.Context())
 		waited("the first", 0)
 		time.AfterFunc(100*time.Millisecond, first)
-		second := all.take(t.Context())
+		second := queue.acquire(t.Context())
 		waited("the second, when the first has ended", 100*time.Millisecond)
-		first() // once more changes nothing
-		third := all.take(t.Context())
-		waited("the third, when the second has had its time", turnTime)
+		first() // a second release has no effect
+		third := queue.acquire(t.Context())
+		waited("the third, when the second's slot has expired", maxSlotHold)
 		second()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
-		all.take(ctx)()
-		waited("one who cannot wait", time.Millisecond)
+		queue.acquire(ctx)()
+		waited("a canceled waiter", time.Millisecond)
 		third()
-		all.take(t.Context())()
-		waited("one whom nobody keeps waiting", 0)
+		queue.acquire(t.Context())()
+		waited("an uncontended waiter", 0)
 
-		all.slot <- struct{}{} // somebody who never ends
-		all.take(t.Context())()
-		waited("one who has waited for long", turnWait)
+		queue.slot <- struct{}{} // a holder that never releases
+		queue.acquire(t.Context())()
+		waited("a waiter that timed out", maxSlotWait)
 	})
 }

@@ -12,50 +12,50 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// Acts is the capability of nodes that take a share of the shards: one that only observes registers without it.
-const Acts = "orchestrator_1"
+// CapabilityOrchestrator is advertised by control nodes that can own shards. A node that only observes registers without it.
+const CapabilityOrchestrator = "orchestrator_1"
 
 const (
-	// Life is how long a node is registered after its last renewal: others take over its share then. Etcd grants no less.
-	Life = 2 * time.Second
-	// renewEvery is the pause between two renewals, renewTime what one may take.
-	renewEvery = Life / 4
-	renewTime  = Life / 2
-	// margin is how long before the end of its registration a node stops taking it for certain.
-	margin = Life / 8
+	// RegistrationTTL is how long a registration lasts after its last renewal. Other nodes then take over the node's shards. It is the shortest TTL that etcd grants.
+	RegistrationTTL = 2 * time.Second
+	// renewInterval is the time between renewals. renewTimeout limits one renewal.
+	renewInterval = RegistrationTTL / 4
+	renewTimeout  = RegistrationTTL / 2
+	// registrationMargin is how long before its registration expires a node stops relying on it.
+	registrationMargin = RegistrationTTL / 8
 )
 
-// Member is this node among the others. Make it with NewMember, and let it register with Run; the rest may be called at any time.
+// Member registers this control node and tracks the others to determine shard ownership. Create it with NewMember and start it with Run. The other methods may be called at any time.
 type Member struct {
 	topo   *topo.Topo
 	record *orchv1.ControlNode
 	log    *slog.Logger
-	// Changed, if set before Run, is called after the nodes have changed.
+	// Changed, if set before Run, is called after the set of nodes changes.
 	Changed func()
 
 	mu sync.Mutex
-	// nodes are those that act, by name, and releases what they run; known says that they were ever read.
+	// nodes lists the names of the nodes that can own shards, and releases holds their versions. known is true once they have been read.
 	nodes    []string
 	releases map[string]string
 	known    bool
-	// until is when the own registration may end.
-	until time.Time
+	// validUntil is the time up to which this node is certain to be registered.
+	validUntil time.Time
 }
 
-// NewMember makes a member that is not registered yet.
+// NewMember creates a Member that is not yet registered.
 func NewMember(t *topo.Topo, record *orchv1.ControlNode, log *slog.Logger) *Member {
 	return &Member{topo: t, record: record, log: log}
 }
 
-// Run keeps the node registered and watches the others until ctx ends; then it signs off, so that others take over at once.
+// Run keeps the node registered and watches the other nodes until ctx is done. It then deregisters so that they take over immediately.
 func (m *Member) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { m.keep(ctx) })
+	wg.Go(func() { m.keepRegistered(ctx) })
 	for nodes := range m.topo.WatchNodes(ctx) {
 		names, releases := make([]string, 0, len(nodes)), make(map[string]string, len(nodes))
 		for _, n := range nodes {
-			if slices.Contains(n.GetCapabilities().GetNames(), Acts) {
+			if slices.Contains(n.GetCapabilities().GetNames(), CapabilityOrchestrator) {
 				names = append(names, n.GetName())
 				releases[n.GetName()] = n.GetRelease()
 			}
@@ -69,43 +69,43 @@ func (m *Member) Run(ctx context.Context) {
 	}
 }
 
-// keep takes a lease, hangs the record on it and renews it, again and again.
-func (m *Member) keep(ctx context.Context) {
+// keepRegistered registers the node under a lease and renews the lease until ctx is done.
+func (m *Member) keepRegistered(ctx context.Context) {
 	var lease topo.LeaseID
-	tick := time.NewTicker(renewEvery)
+	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		sent := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, renewTime)
+		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
 		next, err := m.renew(attempt, lease)
 		cancel()
 		lease = next
 		switch {
 		case err == nil:
-			m.confirmed(sent.Add(Life - margin))
+			m.setValidUntil(sent.Add(RegistrationTTL - registrationMargin))
 		case errors.Is(err, topo.ErrNotFound):
-			m.confirmed(time.Time{}) // it has ended: others may have taken over
+			m.setValidUntil(time.Time{}) // expired; other nodes may have taken over
 			continue
 		case ctx.Err() == nil:
-			m.log.Debug("this node is not certain to be registered", "error", err)
+			m.log.Debug("failed to renew the control node registration", "error", err)
 		}
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
 		}
 	}
-	m.confirmed(time.Time{})
+	m.setValidUntil(time.Time{})
 	if lease == 0 {
 		return
 	}
-	off, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTime)
+	revokeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
 	defer cancel()
-	if err := m.topo.Revoke(off, lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
-		m.log.Debug("this node's registration ends with its lease", "error", err)
+	if err := m.topo.Revoke(revokeCtx, lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
+		m.log.Debug("failed to deregister the control node; the registration will expire with its lease", "error", err)
 	}
 }
 
-// renew keeps the lease, or takes a new one and registers with it. It returns the lease to renew next.
+// renew renews the lease or, if there is none, registers under a new one. It returns the lease to renew next.
 func (m *Member) renew(ctx context.Context, lease topo.LeaseID) (topo.LeaseID, error) {
 	if lease != 0 {
 		_, err := m.topo.KeepAlive(ctx, lease)
@@ -114,48 +114,47 @@ func (m *Member) renew(ctx context.Context, lease topo.LeaseID) (topo.LeaseID, e
 		}
 		return lease, err
 	}
-	lease, err := m.topo.Grant(ctx, Life)
+	lease, err := m.topo.Grant(ctx, RegistrationTTL)
 	if err != nil {
 		return 0, err
 	}
 	if err := m.topo.RegisterNode(ctx, m.record, lease); err != nil {
-		return 0, err // whether or not it was written, it ends with its lease and is replaced by the next
+		return 0, err // a record that was written expires or is replaced
 	}
 	return lease, nil
 }
 
-func (m *Member) confirmed(until time.Time) {
+func (m *Member) setValidUntil(until time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.until = until
+	m.validUntil = until
 }
 
-// Name is this node's.
+// Name returns the name of this node.
 func (m *Member) Name() string { return m.record.GetName() }
 
-// Elsewhere says in words why this node does not act on a thing; empty if it does. Patience is how long it leaves what is due to the one
-// that does; zero is for ever.
-func (m *Member) Elsewhere(thing string) (why string, patience time.Duration) {
+// CheckOwner returns why this node does not own key, or "" if it does. takeoverDelay is how long it leaves a due recovery to the owner. Zero means that it never takes over.
+func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch owner := Owner(m.nodes, thing); {
-	case !slices.Contains(m.record.GetCapabilities().GetNames(), Acts):
+	switch owner := Owner(m.nodes, key); {
+	case !slices.Contains(m.record.GetCapabilities().GetNames(), CapabilityOrchestrator):
 		return "this node only observes", 0
-	case !time.Now().Before(m.until):
-		return "this node is not certain to be registered in the topology", 0
+	case !time.Now().Before(m.validUntil):
+		return "this node cannot confirm its registration in the topology", 0
 	case !m.known || owner == "":
-		return "it is not known which control nodes there are", 0
+		return "the list of control nodes is unknown", 0
 	case owner != m.Name() && m.releases[owner] != m.record.GetRelease():
-		// It may know better: what this node finds may be an error that the other's release has mended.
-		return "control node " + owner + ", of another release, acts upon it", 0
+		// Never take over across releases. This node's finding may come from a bug that the owner's release has fixed.
+		return "control node " + owner + " owns the shard and runs a different release", 0
 	case owner != m.Name():
-		return "control node " + owner + " acts upon it", PatienceOf(m.Name(), m.nodes, thing)
+		return "control node " + owner + " owns the shard", TakeoverDelayFor(m.Name(), m.nodes, key)
 	}
 	return "", 0
 }
 
-// Owns says whether this node acts on a thing.
-func (m *Member) Owns(thing string) bool {
-	why, _ := m.Elsewhere(thing)
+// Owns reports whether this node owns key.
+func (m *Member) Owns(key string) bool {
+	why, _ := m.CheckOwner(key)
 	return why == ""
 }

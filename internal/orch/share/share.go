@@ -1,11 +1,3 @@
-// Package share splits the shards among the control nodes: each shard is acted upon by one of the nodes that are registered in the
-// topology. A node that joins or goes takes or leaves its part, and moves nobody else's.
-//
-// An owner may be deaf: it reaches the topology, and not the hosts of a shard's tablets. So each other node has a patience with it, the
-// longer the later it would be the owner itself, after which it does what it has seen to be due all that time.
-//
-// It is no lock. Two nodes may take themselves for the owner for a moment, and what they then do is kept apart by the claims and
-// locks of what they do. A node that cannot be sure that it is registered owns nothing.
 package share
 
 import (
@@ -16,45 +8,42 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 )
 
-// Patience is how long the node that comes second leaves to the owner what is due; the third waits twice as long, and so on. It is longer
-// than an owner needs that is well: 0.1 s until it looks, 3 s for the slowest hook that may refuse, and 1 s for the record.
-const Patience = 5 * time.Second
+// TakeoverDelay is how long the second-ranked node leaves a due recovery to the owner. The third waits twice as long, and so on. It exceeds what a healthy owner needs: 0.1 s for analysis, 3 s for the slowest veto hook, and 1 s to record the workflow.
+const TakeoverDelay = 5 * time.Second
 
-// Abandoned is how long nothing must have happened to a workflow for a node to take it over whose share it is not: the owner may be of a release that does not know its steps, or deaf.
-const Abandoned = 10 * time.Second
+// AbandonedAfter is how long a workflow must be idle before a non-owner resumes it. The owner may be partitioned, or may run a release that does not know the workflow's steps.
+const AbandonedAfter = 10 * time.Second
 
-// TakesOver says whether a node goes on with a workflow on which nobody works, and to which nothing has happened for so long. One that is deaf to the workflow's shard comes after all
-// others, also if it is the owner: it would only make that fail.
-func TakesOver(owner, deaf bool, idle time.Duration) bool {
-	if deaf {
-		return idle > 2*Abandoned
+// ShouldResume reports whether a node should resume an unattended workflow that has been idle for the given time. A node that is partitioned from the workflow's shard waits longest, even if it is the owner, because the workflow would fail there.
+func ShouldResume(owner, partitioned bool, idle time.Duration) bool {
+	if partitioned {
+		return idle > 2*AbandonedAfter
 	}
-	return owner || idle > Abandoned
+	return owner || idle > AbandonedAfter
 }
 
-// Deaf says that nothing comes from the hosts of a shard's tablets, not even that nobody listens there.
-func Deaf(tablets []evidence.Observation) bool {
+// Partitioned reports whether none of a shard's tablet hosts responds, not even by refusing a connection.
+func Partitioned(tablets []evidence.Observation) bool {
 	return len(tablets) > 0 && !slices.ContainsFunc(tablets, func(o evidence.Observation) bool { return o.Unreachable == "" || o.Refused })
 }
 
-// Owner is which of the nodes owns a thing, such as KEYSPACE/SHARD; empty without nodes. Any node comes to the same answer from the
-// same nodes, in whatever order. It is the highest random weight: of n nodes one that goes moves an n-th of the things.
-func Owner(nodes []string, thing string) string {
+// Owner returns the node that owns key, such as KEYSPACE/SHARD, or "" if there are no nodes. The result does not depend on the order of nodes. It uses rendezvous (highest random weight) hashing, so removing one of n nodes moves 1/n of the keys.
+func Owner(nodes []string, key string) string {
 	var best string
 	for _, node := range nodes {
-		if best == "" || before(node, best, thing) {
+		if best == "" || outranks(node, best, key) {
 			best = node
 		}
 	}
 	return best
 }
 
-// PatienceOf is how long a node leaves to the owner of a thing what is due; zero if it is the owner, or none of the nodes.
-func PatienceOf(node string, nodes []string, thing string) time.Duration {
+// TakeoverDelayFor returns how long node waits before it acts in place of the owner of key. It returns zero if node is the owner or is not in nodes.
+func TakeoverDelayFor(node string, nodes []string, key string) time.Duration {
 	var p time.Duration
 	for _, other := range nodes {
-		if before(other, node, thing) {
-			p += Patience
+		if outranks(other, node, key) {
+			p += TakeoverDelay
 		}
 	}
 	if !slices.Contains(nodes, node) {
@@ -63,20 +52,20 @@ func PatienceOf(node string, nodes []string, thing string) time.Duration {
 	return p
 }
 
-// before says whether a node would own a thing rather than another one.
-func before(a, b, thing string) bool {
-	wa, wb := weight(a, thing), weight(b, thing)
+// outranks reports whether node a takes precedence over node b as the owner of key.
+func outranks(a, b, key string) bool {
+	wa, wb := rendezvousWeight(a, key), rendezvousWeight(b, key)
 	return wa > wb || wa == wb && a < b
 }
 
-// weight mixes the hash of both names: FNV alone spreads names that differ in their last byte too little.
-func weight(node, thing string) uint64 {
+// rendezvousWeight hashes node and key. It mixes the result because FNV alone poorly separates names that differ only in their last byte.
+func rendezvousWeight(node, key string) uint64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(node)) // never fails
 	_, _ = h.Write([]byte{0})
-	_, _ = h.Write([]byte(thing))
+	_, _ = h.Write([]byte(key))
 	x := h.Sum64()
-	// The finaliser of MurmurHash3: each bit of the input changes half of the output.
+	// This is the MurmurHash3 finalizer, in which each input bit flips about half of the output bits.
 	x ^= x >> 33
 	x *= 0xff51afd7ed558ccd
 	x ^= x >> 33

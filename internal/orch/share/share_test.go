@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func things() []string {
+func shardKeys() []string {
 	var out []string
 	for i := range 3000 {
 		out = append(out, fmt.Sprintf("shop/%04x-%04x", i, i+1))
@@ -31,16 +31,16 @@ func things() []string {
 	return out
 }
 
-// TestOwner: all nodes agree, the parts are about equal, and who goes moves only what it had.
+// TestOwner checks that ownership is independent of node order and balanced, and that removing a node moves only its keys.
 func TestOwner(t *testing.T) {
 	nodes := []string{"control-1", "control-2", "control-3"}
-	had := map[string]string{}
+	owners := map[string]string{}
 	count := map[string]int{}
-	for _, thing := range things() {
-		had[thing] = share.Owner(nodes, thing)
-		count[had[thing]]++
-		if other := share.Owner([]string{nodes[2], nodes[0], nodes[1]}, thing); other != had[thing] {
-			t.Fatalf("%s belongs to %s or %s", thing, had[thing], other)
+	for _, key := range shardKeys() {
+		owners[key] = share.Owner(nodes, key)
+		count[owners[key]]++
+		if other := share.Owner([]string{nodes[2], nodes[0], nodes[1]}, key); other != owners[key] {
+			t.Fatalf("%s belongs to %s or %s", key, owners[key], other)
 		}
 	}
 	for _, n := range nodes {
@@ -48,9 +48,9 @@ func TestOwner(t *testing.T) {
 			t.Errorf("%s has %d of 3000", n, count[n])
 		}
 	}
-	for thing, before := range had {
-		if now := share.Owner(nodes[:2], thing); before != nodes[2] && now != before {
-			t.Fatalf("%s went from %s to %s", thing, before, now)
+	for key, before := range owners {
+		if now := share.Owner(nodes[:2], key); before != nodes[2] && now != before {
+			t.Fatalf("%s went from %s to %s", key, before, now)
 		}
 	}
 	if got := share.Owner(nil, "shop/0"); got != "" {
@@ -58,61 +58,61 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// TestPatience: each node has another patience with the owner, and who would own the thing next has the least.
-func TestPatience(t *testing.T) {
+// TestTakeoverDelay checks that the takeover delay grows with a node's rank, so that the next owner has the shortest.
+func TestTakeoverDelay(t *testing.T) {
 	nodes := []string{"control-1", "control-2", "control-3", "control-4"}
-	for _, thing := range things()[:300] {
+	for _, key := range shardKeys()[:300] {
 		left := slices.Clone(nodes)
 		for i := range nodes {
-			next := share.Owner(left, thing)
-			if got, want := share.PatienceOf(next, nodes, thing), time.Duration(i)*share.Patience; got != want {
-				t.Fatalf("%s is number %d for %s and waits %s, want %s", next, i, thing, got, want)
+			next := share.Owner(left, key)
+			if got, want := share.TakeoverDelayFor(next, nodes, key), time.Duration(i)*share.TakeoverDelay; got != want {
+				t.Fatalf("%s is number %d for %s and waits %s, want %s", next, i, key, got, want)
 			}
 			left = slices.DeleteFunc(left, func(n string) bool { return n == next })
 		}
-		if got := share.PatienceOf("stranger", nodes, thing); got != 0 {
-			t.Fatalf("a node that is none of them acts after %s", got)
+		if got := share.TakeoverDelayFor("stranger", nodes, key); got != 0 {
+			t.Fatalf("delay for an unregistered node = %s, want 0", got)
 		}
 	}
 }
 
-// cluster is control nodes that share things in one topology.
+// cluster is a set of control nodes on one topology.
 type cluster struct {
 	t       *testing.T
-	store   *gate
+	store   *leaseOutageStore
 	members map[string]*share.Member
 	kill    map[string]func()
 	release string
 }
 
-// gate is a store whose leases cannot be renewed while it is away.
-type gate struct {
+// leaseOutageStore is a store whose lease renewals block while it is down.
+type leaseOutageStore struct {
 	topo.Store
 	mu   sync.Mutex
-	away bool
+	down bool
 }
 
-func (g *gate) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
+func (g *leaseOutageStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
 	g.mu.Lock()
-	away := g.away
+	down := g.down
 	g.mu.Unlock()
-	if away {
+	if down {
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
 	return g.Store.KeepAlive(ctx, id)
 }
 
-func (g *gate) set(away bool) {
+func (g *leaseOutageStore) set(down bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.away = away
+	g.down = down
 }
 
 func newCluster(t *testing.T, names ...string) *cluster {
-	c := &cluster{t: t, store: &gate{Store: mem.New()}, members: map[string]*share.Member{}, kill: map[string]func(){}}
+	c := &cluster{t: t, store: &leaseOutageStore{Store: mem.New()}, members: map[string]*share.Member{}, kill: map[string]func(){}}
 	for _, name := range names {
-		c.start(name, share.Acts)
+		c.start(name, share.CapabilityOrchestrator)
 	}
 	t.Cleanup(func() {
 		for _, kill := range c.kill {
@@ -133,12 +133,12 @@ func (c *cluster) start(name string, capabilities ...string) {
 	c.members[name], c.kill[name] = m, func() { cancel(); <-done }
 }
 
-// owners counts, for each thing, the nodes that take it for theirs.
+// owners counts the keys that have no owner, one owner and several owners.
 func (c *cluster) owners() (none, one, several int) {
-	for _, thing := range things()[:300] {
+	for _, key := range shardKeys()[:300] {
 		n := 0
 		for _, m := range c.members {
-			if m.Owns(thing) {
+			if m.Owns(key) {
 				n++
 			}
 		}
@@ -160,39 +160,39 @@ func TestMembers(t *testing.T) {
 		after := func(d time.Duration) { <-time.After(d); synctest.Wait() }
 		after(time.Second)
 		if none, one, several := c.owners(); one != 300 {
-			t.Fatalf("two nodes: %d nobody's, %d one's, %d several's", none, one, several)
+			t.Fatalf("two nodes: %d keys with no owner, %d with one, %d with several", none, one, several)
 		}
-		c.start("c3", share.Acts)
+		c.start("c3", share.CapabilityOrchestrator)
 		c.start("watcher")
 		after(time.Second)
 		if none, one, several := c.owners(); one != 300 {
-			t.Fatalf("a third joins: %d nobody's, %d one's, %d several's", none, one, several)
+			t.Fatalf("after a join: %d keys with no owner, %d with one, %d with several", none, one, several)
 		}
-		if got, patience := c.members["watcher"].Elsewhere("shop/0"); got != "this node only observes" || patience != 0 {
-			t.Errorf("a node that only observes says %q, and acts after %s", got, patience)
+		if got, delay := c.members["watcher"].CheckOwner("shop/0"); got != "this node only observes" || delay != 0 {
+			t.Errorf("observing node: reason %q, takeover delay %s", got, delay)
 		}
 		var waits []time.Duration
 		for _, name := range []string{"c1", "c2", "c3"} {
-			_, patience := c.members[name].Elsewhere("shop/0")
-			waits = append(waits, patience)
+			_, delay := c.members[name].CheckOwner("shop/0")
+			waits = append(waits, delay)
 		}
-		if slices.Sort(waits); !slices.Equal(waits, []time.Duration{0, share.Patience, 2 * share.Patience}) {
-			t.Errorf("the nodes leave a shard to its owner for %v", waits)
+		if slices.Sort(waits); !slices.Equal(waits, []time.Duration{0, share.TakeoverDelay, 2 * share.TakeoverDelay}) {
+			t.Errorf("takeover delays = %v", waits)
 		}
 		c.release = "2.0.0"
-		c.start("newer", share.Acts)
+		c.start("newer", share.CapabilityOrchestrator)
 		after(time.Second)
-		for _, thing := range things()[:300] {
+		for _, key := range shardKeys()[:300] {
 			owner := ""
 			for name, m := range c.members {
-				if m.Owns(thing) {
+				if m.Owns(key) {
 					owner = name
 				}
 			}
 			for name, m := range c.members {
-				_, patience := m.Elsewhere(thing)
-				if same := (name == "newer") == (owner == "newer"); name != owner && name != "watcher" && same != (patience > 0) {
-					t.Errorf("%s acts on %s of %s after %s", name, thing, owner, patience)
+				_, delay := m.CheckOwner(key)
+				if same := (name == "newer") == (owner == "newer"); name != owner && name != "watcher" && same != (delay > 0) {
+					t.Errorf("%s acts on %s of %s after %s", name, key, owner, delay)
 				}
 			}
 		}
@@ -203,43 +203,43 @@ func TestMembers(t *testing.T) {
 		delete(c.kill, "c2")
 		after(100 * time.Millisecond)
 		if none, one, several := c.owners(); one != 300 {
-			t.Fatalf("one has signed off: %d nobody's, %d one's, %d several's", none, one, several)
+			t.Fatalf("after a node left: %d keys with no owner, %d with one, %d with several", none, one, several)
 		}
 		c.store.set(true)
-		after(share.Life)
+		after(share.RegistrationTTL)
 		if none, _, _ := c.owners(); none != 300 {
-			t.Fatalf("the topology is away: %d of 300 are nobody's", none)
+			t.Fatalf("during a topology outage: %d keys with no owner, want 300", none)
 		}
 		for name, m := range c.members {
-			if why, patience := m.Elsewhere("shop/0"); patience != 0 {
-				t.Errorf("%s is not certain to be registered (%s), and acts after %s", name, why, patience)
+			if why, delay := m.CheckOwner("shop/0"); delay != 0 {
+				t.Errorf("%s has an unconfirmed registration (%s) but a takeover delay of %s", name, why, delay)
 			}
 		}
 		after(10 * time.Second)
 		c.store.set(false)
 		after(2 * time.Second)
 		if none, one, several := c.owners(); one != 300 {
-			t.Fatalf("the topology is back: %d nobody's, %d one's, %d several's", none, one, several)
+			t.Fatalf("after the outage: %d keys with no owner, %d with one, %d with several", none, one, several)
 		}
 	})
 }
 
-// TestTakesOver: the owner goes on at once with what was left, any other node later, and one that hears nothing of the shard last of all.
-func TestTakesOver(t *testing.T) {
-	silent, refused, heard := evidence.Observation{Unreachable: "timeout"}, evidence.Observation{Unreachable: "refused", Refused: true}, evidence.Observation{}
+// TestShouldResume checks that the owner resumes a workflow immediately, other nodes later, and a partitioned node last.
+func TestShouldResume(t *testing.T) {
+	silent, refused, reachable := evidence.Observation{Unreachable: "timeout"}, evidence.Observation{Unreachable: "refused", Refused: true}, evidence.Observation{}
 	for name, tt := range map[string]struct {
 		owner   bool
 		tablets []evidence.Observation
 		after   time.Duration
 	}{
-		"the owner":                    {true, []evidence.Observation{silent, heard}, 0},
-		"the owner of no shard":        {true, nil, 0},
-		"the owner, whom hosts refuse": {true, []evidence.Observation{silent, refused}, 0},
-		"another one":                  {false, []evidence.Observation{heard}, share.Abandoned},
-		"a deaf owner":                 {true, []evidence.Observation{silent, silent}, 2 * share.Abandoned},
+		"the owner":                     {true, []evidence.Observation{silent, reachable}, 0},
+		"the owner, without tablets":    {true, nil, 0},
+		"the owner, connection refused": {true, []evidence.Observation{silent, refused}, 0},
+		"a non-owner":                   {false, []evidence.Observation{reachable}, share.AbandonedAfter},
+		"a partitioned owner":           {true, []evidence.Observation{silent, silent}, 2 * share.AbandonedAfter},
 	} {
-		deaf := share.Deaf(tt.tablets)
-		if !share.TakesOver(tt.owner, deaf, tt.after+1) || tt.after > 0 && share.TakesOver(tt.owner, deaf, tt.after) {
+		partitioned := share.Partitioned(tt.tablets)
+		if !share.ShouldResume(tt.owner, partitioned, tt.after+1) || tt.after > 0 && share.ShouldResume(tt.owner, partitioned, tt.after) {
 			t.Errorf("%s does not take over after %v", name, tt.after)
 		}
 	}

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const primary, silent, replica = "zone1-101", "zone1-102", "zone2-103"
 
-func open(t *testing.T) (survey.Surveyor, *orchtest.World) {
+func newRefresher(t *testing.T) (survey.Refresher, *orchtest.Model) {
 	t.Helper()
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
@@ -37,64 +37,64 @@ func open(t *testing.T) (survey.Surveyor, *orchtest.World) {
 	dialer := fleet.NewDialer()
 	t.Cleanup(dialer.Close)
 	w := orchtest.New(t, tp, "shop", "0", primary, silent, replica)
-	w.Reign(primary, 1)
+	w.SetPrimary(primary, 1)
 	w.Do(primary, (*orchtest.Server).Write)
-	return survey.Surveyor{Topo: tp, Agents: dialer}, w
+	return survey.Refresher{Topo: tp, Agents: dialer}, w
 }
 
-func TestLook(t *testing.T) {
-	s, w := open(t)
+func TestRefresh(t *testing.T) {
+	s, w := newRefresher(t)
 	w.Do(silent, (*orchtest.Server).Mute)
-	seen, err := s.Look(t.Context(), "shop", "0")
+	state, err := s.Refresh(t.Context(), "shop", "0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if seen.Path() != "shop/0" || seen.Record.GetPrimary() != primary || seen.Revision == 0 || len(seen.Tablets) != 3 || seen.Keyspace.GetName() != "shop" {
-		t.Errorf("the records are %+v", seen)
+	if state.Path() != "shop/0" || state.Record.GetPrimary() != primary || state.Revision == 0 || len(state.Tablets) != 3 || state.Keyspace.GetName() != "shop" {
+		t.Errorf("the records are %+v", state)
 	}
-	if tab := seen.Tablets[silent]; tab.Status != nil || tab.Unreachable == "" || tab.Record.GetAlias() != silent {
-		t.Errorf("an agent that does not answer is read as %+v", tab)
+	if tab := state.Tablets[silent]; tab.Status != nil || tab.Unreachable == "" || tab.Record.GetAlias() != silent {
+		t.Errorf("unreachable tablet = %+v", tab)
 	}
 	for _, alias := range []string{primary, replica} {
-		if tab := seen.Tablets[alias]; tab.Unreachable != "" || tab.Executed().String() == "" {
+		if tab := state.Tablets[alias]; tab.Unreachable != "" || tab.Executed().String() == "" {
 			t.Errorf("%s is read as %+v", alias, tab)
 		}
 	}
-	if _, err := s.Look(t.Context(), "shop", "80-"); !errors.Is(err, topo.ErrNotFound) {
-		t.Errorf("a shard that is not there: %v", err)
+	if _, err := s.Refresh(t.Context(), "shop", "80-"); !errors.Is(err, topo.ErrNotFound) {
+		t.Errorf("want ErrNotFound for a missing shard, got %v", err)
 	}
 }
 
-// The primary is asked only after all replicas have answered, unless nobody wants to compare them.
-func TestOrder(t *testing.T) {
-	const patience = 2 * time.Second // those who do answer need some of it on a busy machine
+// TestPollOrder checks that Poll contacts the primary only after the replicas, and that PollConcurrently does not wait.
+func TestPollOrder(t *testing.T) {
+	const timeout = 2 * time.Second // enough for healthy agents on a busy machine
 	for _, test := range []struct {
 		name string
-		ask  func(*survey.Shard)
+		poll func(*survey.Shard)
 		want int
 	}{
-		{"in order", func(seen *survey.Shard) { seen.Ask(t.Context(), patience) }, 0},
-		{"at once", func(seen *survey.Shard) { seen.AskAtOnce(t.Context(), patience) }, 1},
+		{"in order", func(state *survey.Shard) { state.Poll(t.Context(), timeout) }, 0},
+		{"at once", func(state *survey.Shard) { state.PollConcurrently(t.Context(), timeout) }, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s, w := open(t)
+			s, w := newRefresher(t)
 			w.Do(silent, func(s *orchtest.Server) { s.Hang("GetFullStatus", true) })
-			seen, err := s.Records(t.Context(), "shop", "0")
+			state, err := s.Records(t.Context(), "shop", "0")
 			if err != nil {
 				t.Fatal(err)
 			}
 			done := make(chan struct{})
-			go func() { defer close(done); test.ask(seen) }()
+			go func() { defer close(done); test.poll(state) }()
 			w.Await(t, silent, "GetFullStatus")
 			if test.want == 1 {
 				w.Await(t, primary, "GetFullStatus")
 			}
-			if got := len(w.Look(primary).Calls); got != test.want {
-				t.Errorf("while a replica had not answered the primary was asked %d times, want %d", got, test.want)
+			if got := len(w.Inspect(primary).Calls); got != test.want {
+				t.Errorf("the primary was polled %d times while a replica was pending, want %d", got, test.want)
 			}
 			<-done
-			if seen.Tablets[silent].Unreachable == "" || seen.Tablets[primary].Status == nil || seen.Tablets[replica].Status == nil {
-				t.Errorf("one agent that hangs spoils the survey: %+v", seen.Tablets)
+			if state.Tablets[silent].Unreachable == "" || state.Tablets[primary].Status == nil || state.Tablets[replica].Status == nil {
+				t.Errorf("a hanging agent affected the other results: %+v", state.Tablets)
 			}
 		})
 	}

@@ -21,15 +21,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// bed is a filler on one server, which has the rows a, b and c and none of their lookup rows, and an application's session there.
-type bed struct {
+// fixture holds a filler and an application session on one server. The owner table has the rows a, b and c, and the lookup table is empty.
+type fixture struct {
 	*filler
 	t   *testing.T
 	app *server
 }
 
-func newBed(t *testing.T, s *real.Server, more ...string) *bed {
-	b := &bed{t: t}
+func newFixture(t *testing.T, s *real.Server, more ...string) *fixture {
+	b := &fixture{t: t}
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
@@ -41,8 +41,8 @@ func newBed(t *testing.T, s *real.Server, more ...string) *bed {
 		b.must(err)
 		t.Cleanup(func() { c.Close() })
 		on := &server{c, &servers.Primary{Shard: shard}}
-		b.exec(on, move.Session()...)
-		b.exec(on, session...)
+		b.exec(on, move.SessionSQL()...)
+		b.exec(on, sessionSQL...)
 		return on
 	}
 	b.app = dial()
@@ -59,24 +59,24 @@ func newBed(t *testing.T, s *real.Server, more ...string) *bed {
 	keyspace := &vschema.Keyspace{Name: "shop"}
 	owner := &vschema.Table{Name: "item", Keyspace: keyspace, ColumnVindexes: []vschema.ColumnVindex{{Vindex: hash, Columns: []string{"id"}}}}
 	b.filler = &filler{
-		subject: &subject{owner: owner, by: by.(vindex.Lookup), table: &vschema.Table{Keyspace: keyspace}},
-		job:     &job{Deps: Deps{Deps: moves.Deps{Topo: tp}}}, own: tables[0], conn: dial(), homes: []*server{dial()}, database: "shop",
+		lookupSpec: &lookupSpec{owner: owner, lookupVindex: by.(vindex.Lookup), table: &vschema.Table{Keyspace: keyspace}},
+		job:        &job{Deps: Deps{Deps: moves.Deps{Topo: tp}}}, ownerTable: tables[0], conn: dial(), lookupShards: []*server{dial()}, database: "shop",
 	}
-	b.place, err = b.own.Placement(hash, []string{"id"})
+	b.placement, err = b.ownerTable.Placement(hash, []string{"id"})
 	b.must(err)
-	b.pick, err = b.own.Pick([]string{"id", "name"})
+	b.projection, err = b.ownerTable.Project([]string{"id", "name"})
 	b.must(err)
 	return b
 }
 
-func (b *bed) must(err error) {
+func (b *fixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-func (b *bed) exec(on *server, statements ...string) {
+func (b *fixture) exec(on *server, statements ...string) {
 	b.t.Helper()
 	for _, sql := range statements {
 		_, err := on.Exec(b.t.Context(), sql)
@@ -84,76 +84,76 @@ func (b *bed) exec(on *server, statements ...string) {
 	}
 }
 
-// walk goes through the rows as it is done after so many walks.
-func (b *bed) walk(walks int, wantAdded bool) {
+// runPass scans the table as if the given number of passes had completed.
+func (b *fixture) runPass(passes int, wantAdded bool) {
 	b.t.Helper()
 	b.added = false
-	if next, err := b.part(b.t.Context(), done{Walks: walks}); err != nil || next != nil || b.added != wantAdded {
-		b.t.Fatalf("the walk has ended at %v and added rows: %v (%v)", next, b.added, err)
+	if next, err := b.fillChunk(b.t.Context(), checkpoint{Passes: passes}); err != nil || next != nil || b.added != wantAdded {
+		b.t.Fatalf("pass ended at %v, added rows: %v (%v)", next, b.added, err)
 	}
 }
 
-func (b *bed) wantFound(names ...string) {
+func (b *fixture) wantFound(names ...string) {
 	b.t.Helper()
-	_, rows, err := b.homes[0].QueryAll(b.t.Context(), "SELECT GROUP_CONCAT(name ORDER BY name) FROM shop.item_name")
+	_, rows, err := b.lookupShards[0].QueryAll(b.t.Context(), "SELECT GROUP_CONCAT(name ORDER BY name) FROM shop.item_name")
 	if err != nil || rows[0][0].String() != strings.Join(names, ",") {
 		b.t.Errorf("the lookup rows are %s (%v), want %s", rows, err, names)
 	}
 }
 
-// TestAdd: lookup rows are added for the rows that are there, whatever happens to these meanwhile.
+// TestAdd checks that lookup rows are added for exactly the existing owner rows, despite concurrent changes.
 func TestAdd(t *testing.T) {
 	real.ForEach(t, func(t *testing.T, s *real.Server) {
 		t.Run("the lock is lost", func(t *testing.T) {
-			b := newBed(t, s)
-			b.must(b.add(t.Context(), b.homes[0], []entry{{from: "('a')", all: "('a', 0x01)"}}))
+			b := newFixture(t, s)
+			b.must(b.add(t.Context(), b.lookupShards[0], []entry{{from: "('a')", all: "('a', 0x01)"}}))
 			b.exec(b.app, fmt.Sprint("KILL ", b.conn.ConnectionID()))
-			if err := b.add(t.Context(), b.homes[0], []entry{{from: "('b')", all: "('b', 0x01)"}}); err == nil {
+			if err := b.add(t.Context(), b.lookupShards[0], []entry{{from: "('b')", all: "('b', 0x01)"}}); err == nil {
 				t.Error("a lookup row was added after the lock on its owner's row was lost")
 			}
 			b.wantFound("a")
 		})
-		t.Run("rows move and go before they are locked", func(t *testing.T) {
-			b := newBed(t, s)
-			rows, err := b.read(t.Context(), b.pick.Rows(move.Range{}))
+		t.Run("rows are moved or deleted before they are locked", func(t *testing.T) {
+			b := newFixture(t, s)
+			rows, err := b.read(t.Context(), b.projection.ValuesSQL(move.Range{}))
 			b.must(err)
 			b.exec(b.app, "UPDATE item SET no = 9 WHERE no = 1", "DELETE FROM item WHERE no = 2", "UPDATE item SET no = 1 WHERE no = 3")
-			b.must(b.chase(t.Context(), move.Range{}, rows))
+			b.must(b.fillRange(t.Context(), move.Range{}, rows))
 			b.wantFound("a", "c")
 		})
-		t.Run("odd keys", func(t *testing.T) {
+		t.Run("unusual key types", func(t *testing.T) {
 			for _, column := range []string{
 				"DATE DEFAULT '2020-02-30'", "DATETIME DEFAULT '0000-00-00'", "TIMESTAMP(3) DEFAULT '2020-01-01 01:02:03.456'", "VARCHAR(9) CHARSET latin1 DEFAULT 'é '",
 				"BINARY(4) DEFAULT 0xff27", "ENUM('y', 'x') DEFAULT 'x'", "BIT(9) DEFAULT 257", "DECIMAL(9, 3) DEFAULT -1.5", "YEAR DEFAULT 0",
 			} {
 				t.Log(column)
-				b := newBed(t, s, "ALTER TABLE item ADD odd "+column+" NOT NULL, DROP PRIMARY KEY, ADD PRIMARY KEY (odd, no)")
-				b.walk(0, true)
+				b := newFixture(t, s, "ALTER TABLE item ADD odd "+column+" NOT NULL, DROP PRIMARY KEY, ADD PRIMARY KEY (odd, no)")
+				b.runPass(0, true)
 				b.wantFound("a", "b", "c")
 			}
 		})
 		t.Run("a row is being inserted", func(t *testing.T) {
-			b := newBed(t, s)
+			b := newFixture(t, s)
 			b.exec(b.app, "BEGIN", "INSERT INTO item VALUES (4, 4, 'd')")
-			b.walk(0, true)
+			b.runPass(0, true)
 			b.wantFound("a", "b", "c")
 		})
 		t.Run("lookup rows in latin1 are found again", func(t *testing.T) {
-			b := newBed(t, s, "ALTER TABLE item_name CONVERT TO CHARSET latin1", "UPDATE item SET name = CONCAT('é', name)")
-			b.walk(0, true)
-			rows, err := b.read(t.Context(), b.pick.Rows(move.Range{}))
+			b := newFixture(t, s, "ALTER TABLE item_name CONVERT TO CHARSET latin1", "UPDATE item SET name = CONCAT('é', name)")
+			b.runPass(0, true)
+			rows, err := b.read(t.Context(), b.projection.ValuesSQL(move.Range{}))
 			b.must(err)
-			if rows, err = b.doubtful(t.Context(), rows); err != nil || len(rows) > 0 {
-				t.Errorf("%d rows seem to lack theirs (%v)", len(rows), err)
+			if rows, err = b.possiblyMissing(t.Context(), rows); err != nil || len(rows) > 0 {
+				t.Errorf("%d rows appear to have no lookup row (%v)", len(rows), err)
 			}
 		})
-		t.Run("later walks lock only where rows lack", func(t *testing.T) {
-			b := newBed(t, s)
-			b.walk(0, true)
+		t.Run("later passes lock only if lookup rows are missing", func(t *testing.T) {
+			b := newFixture(t, s)
+			b.runPass(0, true)
 			b.exec(b.app, "DELETE FROM item_name WHERE name = 'b'")
-			b.walk(1, true)
+			b.runPass(1, true)
 			b.exec(b.app, "BEGIN", "DELETE FROM item")
-			b.walk(2, false)
+			b.runPass(2, false)
 			b.wantFound("a", "b", "c")
 		})
 	})

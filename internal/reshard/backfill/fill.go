@@ -24,89 +24,90 @@ import (
 )
 
 const (
-	// part is how many rows are locked at a time, which takes some ten milliseconds, and rest how much of that time others get before the next ones.
-	part, rest = 500, 0.5
-	// saveEvery is how often the place is written down.
-	saveEvery = 5 * time.Second
-	// walks is how often a shard's rows are gone through at most.
-	walks = 10
-	// factAt, followed by a shard, is the last row that was done there.
-	factAt = "at "
-	// FactRows is how many rows were looked at.
+	// chunkRows is the number of rows locked at a time, which takes some tens of milliseconds. The backfill then pauses for pauseRatio of that time.
+	chunkRows, pauseRatio = 500, 0.5
+	// checkpointInterval is how often the checkpoint is saved.
+	checkpointInterval = 5 * time.Second
+	// maxPasses limits the number of scans of one shard.
+	maxPasses = 10
+	// factCheckpoint, followed by a shard name, is the key of that shard's checkpoint.
+	factCheckpoint = "at "
+	// FactRows is the key of the number of rows scanned.
 	FactRows = "rows"
 )
 
-// Whoever waits for a lock gives up soon, and locks no gaps between rows.
-var session = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'", "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"}
+// sessionSQL keeps lock waits short and avoids gap locks.
+var sessionSQL = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'", "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"}
 
-// done is where a shard is.
-type done struct {
-	After move.Place `json:"after,omitempty"`
-	All   bool       `json:"all,omitempty"`
-	// Order is the KeyDigest of the table for which After is meant.
-	Order uint64 `json:"order,omitempty"`
-	// Walks have gone through all rows, and were not the last.
-	Walks int `json:"walks,omitempty"`
+// checkpoint is the progress of the backfill on one shard.
+type checkpoint struct {
+	After move.Key `json:"after,omitempty"`
+	Done  bool     `json:"all,omitempty"`
+	// KeyDigest is the move.Table.KeyDigest for which After is valid.
+	KeyDigest uint64 `json:"order,omitempty"`
+	// Passes counts the completed scans that were not final.
+	Passes int `json:"walks,omitempty"`
 }
 
-// behind is where the shard is behind a part that ends at next. A row that gets another primary key may get behind a walk that has not seen it, so the last walk is one that has added nothing.
-// It is never the first: nearly all lookup rows may be there already, from an earlier fill or from gateways, and the row that the walk has missed be the only one that lacks its own.
-func (d done) behind(next move.Place, added bool) done {
+// advance returns the checkpoint after a chunk that ends at next.
+//
+// A primary key update can move a row into the range that was already scanned, so the backfill ends only after a pass that adds nothing. The first pass is never final. An earlier backfill or the gateways may have written all lookup rows except the one for the row that this pass missed.
+func (d checkpoint) advance(next move.Key, added bool) checkpoint {
 	switch {
 	case next != nil:
-		return done{After: next, Walks: d.Walks}
-	case added || d.Walks == 0:
-		return done{Walks: d.Walks + 1}
+		return checkpoint{After: next, Passes: d.Passes}
+	case added || d.Passes == 0:
+		return checkpoint{Passes: d.Passes + 1}
 	}
-	return done{All: true}
+	return checkpoint{Done: true}
 }
 
-// errMoved says that another server reigns over a shard than when it was connected to, or that other shards serve.
-var errMoved = errors.New("the shard has another primary by now, or does not serve any more")
+// errPrimaryChanged indicates that a shard was reparented or stopped serving after the session was opened.
+var errPrimaryChanged = errors.New("the shard has a new primary or is no longer serving")
 
 // server is a session on a shard's primary.
 type server struct {
 	*client.Conn
-	of *servers.Primary
+	primary *servers.Primary
 }
 
-// filler fills from one shard.
+// filler backfills the lookup rows for one shard of the owner table.
 type filler struct {
-	*subject
-	job   *job
-	work  *run.Work
-	own   *move.Table
-	place *move.Placement
-	pick  *move.Pick
-	conn  *server
-	// homes are the shards of the lookup table, in the order of its keyspace's.
-	homes    []*server
-	database string
-	rows     int64
-	// added says that the walk under way has added rows.
+	*lookupSpec
+	job        *job
+	work       *run.Work
+	ownerTable *move.Table
+	placement  *move.Placement
+	projection *move.Projection
+	conn       *server
+	// lookupShards holds a session on each shard of the lookup table, in the keyspace's shard order.
+	lookupShards []*server
+	database     string
+	rows         int64
+	// added is true if the current pass has inserted rows.
 	added bool
 	saved time.Time
 }
 
-// fill goes through the owner's rows until all have their lookup rows, whoever reigns meanwhile.
+// fill scans the owner table until every row has its lookup row. It resumes after a reparent.
 func (j *job) fill(ctx context.Context, w *run.Work) error {
 	for {
-		if err := j.fillAll(ctx, w); !errors.Is(err, errMoved) {
+		if err := j.fillAll(ctx, w); !errors.Is(err, errPrimaryChanged) {
 			return err
 		}
-		if err := pause(ctx, look); err != nil {
+		if err := pause(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// fillAll goes through the owner's rows, shard by shard, from where an earlier attempt ended.
+// fillAll scans the owner table shard by shard, starting at the saved checkpoints.
 func (j *job) fillAll(ctx context.Context, w *run.Work) error {
-	s, err := j.known(ctx)
+	s, err := j.resolveVindex(ctx)
 	if err != nil {
 		return err
 	}
-	list, err := j.shards(ctx, j.spec.GetKeyspace())
+	list, err := j.servingPrimaries(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return err
 	}
@@ -116,7 +117,7 @@ func (j *job) fillAll(ctx context.Context, w *run.Work) error {
 			w.Note(p.Path(), "add the lookup rows of "+s.owner.Name)
 			continue
 		}
-		f := &filler{subject: s, job: j, work: w, rows: rows, saved: time.Now()}
+		f := &filler{lookupSpec: s, job: j, work: w, rows: rows, saved: time.Now()}
 		err := f.run(ctx, p)
 		if rows = f.rows; err != nil {
 			return fmt.Errorf("%s: %w", p.Path(), err)
@@ -130,7 +131,7 @@ func (f *filler) dial(ctx context.Context, p *servers.Primary) (*server, error) 
 	if err != nil {
 		return nil, err
 	}
-	for _, sql := range session {
+	for _, sql := range sessionSQL {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return nil, errors.Join(err, conn.Close())
 		}
@@ -138,69 +139,69 @@ func (f *filler) dial(ctx context.Context, p *servers.Primary) (*server, error) 
 	return &server{conn, p}, nil
 }
 
-// reigns is errMoved unless a server is still the primary of a shard that serves. Others are written to only once the topology has them: until then what is locked here can't change.
-func (f *filler) reigns(ctx context.Context, s *server) error {
-	keyspace, name := s.of.Shard.GetKeyspace(), s.of.Shard.GetName()
-	now, _, err := f.job.Topo.Shard(ctx, keyspace, name)
-	if errors.Is(err, topo.ErrNotFound) || err == nil && (!now.GetServing() || now.GetTerm() != s.of.Shard.GetTerm()) {
-		return fmt.Errorf("%s: %w", s.of.Path(), errMoved)
+// checkPrimary returns errPrimaryChanged unless s is still the primary of a serving shard. Another server accepts writes only after the topology names it, so until then the rows locked on s cannot change.
+func (f *filler) checkPrimary(ctx context.Context, s *server) error {
+	keyspace, name := s.primary.Shard.GetKeyspace(), s.primary.Shard.GetName()
+	current, _, err := f.job.Topo.Shard(ctx, keyspace, name)
+	if errors.Is(err, topo.ErrNotFound) || err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm()) {
+		return fmt.Errorf("%s: %w", s.primary.Path(), errPrimaryChanged)
 	}
 	return err
 }
 
-// run fills from one shard.
+// run backfills from one shard.
 func (f *filler) run(ctx context.Context, p *servers.Primary) (err error) {
-	var at done
-	if text, ok := f.work.Facts().Text(factAt + p.Shard.GetName()); ok {
-		if err := json.Unmarshal([]byte(text), &at); err != nil {
-			return run.NeverHeals(fmt.Errorf("the place where it was: %w", err))
+	var cp checkpoint
+	if text, ok := f.work.Facts().Text(factCheckpoint + p.Shard.GetName()); ok {
+		if err := json.Unmarshal([]byte(text), &cp); err != nil {
+			return run.Permanent(fmt.Errorf("parse checkpoint: %w", err))
 		}
 	}
-	if at.All {
+	if cp.Done {
 		return nil
 	}
 	defer func() {
-		for _, c := range append(f.homes, f.conn) {
+		for _, c := range append(f.lookupShards, f.conn) {
 			if c != nil {
-				_ = c.Close() // what was not committed is done again
+				_ = c.Close() // uncommitted work is redone on resume
 			}
 		}
 	}()
 	if err := f.open(ctx, p); err != nil {
 		return err
 	}
-	f.added = at.After != nil // nobody knows what an earlier attempt has added
-	if at.Order != f.own.KeyDigest() {
-		at.After = nil
+	f.added = cp.After != nil // an earlier attempt may have added rows in this pass
+	if cp.KeyDigest != f.ownerTable.KeyDigest() {
+		cp.After = nil
 	}
-	for !at.All {
-		if at.Walks == walks {
-			return refused("%d times there were rows of table %s without lookup rows: a statement changes their primary keys all the time, or a gateway that does not reach etcd writes without knowing the vindex. Stop it, and begin anew", walks, f.owner)
+	for !cp.Done {
+		if cp.Passes == maxPasses {
+			return refused("%d passes over table %s each found rows without lookup rows: either primary keys are updated constantly, or a gateway that cannot reach etcd is writing without the vindex; stop those writes and restart the backfill", maxPasses, f.owner)
 		}
-		began := time.Now()
-		next, err := f.part(ctx, at)
+		start := time.Now()
+		next, err := f.fillChunk(ctx, cp)
 		if err != nil {
 			return err
 		}
-		if at = at.behind(next, f.added); next == nil {
+		if cp = cp.advance(next, f.added); next == nil {
 			f.added = false
 		}
-		if err := f.note(ctx, p.Shard.GetName(), at); err != nil {
+		if err := f.saveCheckpoint(ctx, p.Shard.GetName(), cp); err != nil {
 			return err
 		}
-		if err := pause(ctx, time.Duration(rest*float64(time.Since(began)))); err != nil {
+		if err := pause(ctx, time.Duration(pauseRatio*float64(time.Since(start)))); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// open connects to all servers that are needed, and learns what the owner's columns are.
+// open connects to the owner and lookup shards and loads the definition of the owner table.
 func (f *filler) open(ctx context.Context, p *servers.Primary) (err error) {
 	if f.conn, err = f.dial(ctx, p); err != nil {
 		return err
 	}
-	// If this host vanishes, the server must not keep the rows locked.
+	// If this host disappears, the server must release the row locks.
 	if _, err := f.conn.Exec(ctx, "SET SESSION wait_timeout = 10"); err != nil {
 		return err
 	}
@@ -212,69 +213,69 @@ func (f *filler) open(ctx context.Context, p *servers.Primary) (err error) {
 	if err != nil {
 		return err
 	}
-	f.own = tables[0]
-	if !f.own.Walkable() {
-		return refused("the rows of table %s can't be told apart: it needs a primary key", f.owner)
+	f.ownerTable = tables[0]
+	if !f.ownerTable.HasKey() {
+		return refused("cannot scan table %s: it needs a primary key", f.owner)
 	}
-	first := f.owner.Primary()
-	if f.place, err = f.own.Placement(first.Vindex, first.Columns); err != nil {
-		return run.NeverHeals(err)
+	primaryVindex := f.owner.Primary()
+	if f.placement, err = f.ownerTable.Placement(primaryVindex.Vindex, primaryVindex.Columns); err != nil {
+		return run.Permanent(err)
 	}
-	if f.pick, err = f.own.Pick(slices.Concat(first.Columns, f.from)); err != nil {
-		return run.NeverHeals(err)
+	if f.projection, err = f.ownerTable.Project(slices.Concat(primaryVindex.Columns, f.from)); err != nil {
+		return run.Permanent(err)
 	}
 	keyspace := f.table.Keyspace
 	if f.database, err = f.job.Database(ctx, keyspace.Name); err != nil {
 		return err
 	}
 	for _, s := range keyspace.Shards {
-		home, err := servers.Find(ctx, f.job.Topo, keyspace.Name, s.Name)
+		shard, err := servers.FindPrimary(ctx, f.job.Topo, keyspace.Name, s.Name)
 		if err != nil {
 			return err
 		}
-		to, err := f.dial(ctx, home)
+		to, err := f.dial(ctx, shard)
 		if err != nil {
 			return err
 		}
-		f.homes = append(f.homes, to)
+		f.lookupShards = append(f.lookupShards, to)
 	}
 	return nil
 }
 
-func (f *filler) note(ctx context.Context, shard string, at done) error {
-	at.Order = f.own.KeyDigest()
-	text, err := json.Marshal(at)
+func (f *filler) saveCheckpoint(ctx context.Context, shard string, cp checkpoint) error {
+	cp.KeyDigest = f.ownerTable.KeyDigest()
+	text, err := json.Marshal(cp)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(f.work.Set(factAt+shard, workflow.Text(string(text))), f.work.Set(FactRows, workflow.Number(f.rows))); err != nil {
+	if err := errors.Join(f.work.Set(factCheckpoint+shard, workflow.Text(string(text))), f.work.Set(FactRows, workflow.Number(f.rows))); err != nil {
 		return err
 	}
-	if !at.All && time.Since(f.saved) < saveEvery {
+	if !cp.Done && time.Since(f.saved) < checkpointInterval {
 		return nil
 	}
 	f.saved = time.Now()
 	return f.work.Save(ctx)
 }
 
-// entry is a row of the lookup table, as literals: the values by which rows are found, and all of the row; and the condition for it.
-type entry struct{ from, all, is string }
+// entry is a lookup row as SQL: a tuple of its from values, a tuple of all its values, and a condition that matches it.
+type entry struct{ from, all, where string }
 
-// entry is the lookup row of one of the owner's, and the place of its home; -1 if it has none.
-func (f *filler) entry(row [][]byte) (e entry, home int, err error) {
-	id, ok, err := f.place.ID(row, make([]byte, 0, 64))
+// entry returns the lookup row for an owner row and the index of its lookup shard. The index is -1 if the row needs no lookup row.
+func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
+	id, ok, err := f.placement.KeyspaceID(row, make([]byte, 0, 64))
 	if err != nil || !ok {
 		return e, -1, errors.Join(err, fmt.Errorf("a row of %s belongs to no shard", f.owner))
 	}
-	t := f.by.Table()
-	values := f.pick.Values(row)[len(f.owner.Primary().Columns):]
+	t := f.lookupVindex.Table()
+	values := f.projection.Values(row)[len(f.owner.Primary().Columns):]
 	var from []string
 	for i, v := range values {
 		if v.Kind == vindex.Null {
 			if t.IgnoreNulls || len(values) > 1 {
 				return e, -1, nil
 			}
-			return e, -1, fmt.Errorf("a row of %s has NULL in %s: give the vindex the parameter ignore_nulls", f.owner, f.from[i])
+			return e, -1, fmt.Errorf("a row of %s has NULL in %s; set the vindex parameter ignore_nulls", f.owner, f.from[i])
 		}
 		if values[i], err = t.FromValue(v); err != nil {
 			return e, -1, err
@@ -285,30 +286,30 @@ func (f *filler) entry(row [][]byte) (e entry, home int, err error) {
 	if err != nil {
 		return e, -1, err
 	}
-	if home, err = f.home(values[0]); err != nil {
+	if shard, err = f.lookupShard(values[0]); err != nil {
 		return e, -1, err
 	}
 	e.from = "(" + strings.Join(from, ", ") + ")"
 	all := append(from, literal(to))
-	_, is := f.lookup()
-	for i := range is {
-		is[i] += " = " + all[i]
+	_, conditions := f.lookupTable()
+	for i := range conditions {
+		conditions[i] += " = " + all[i]
 	}
-	e.all, e.is = "("+strings.Join(all, ", ")+")", strings.Join(is, " AND ")
-	return e, home, nil
+	e.all, e.where = "("+strings.Join(all, ", ")+")", strings.Join(conditions, " AND ")
+	return e, shard, nil
 }
 
-// home is the place of the lookup table's shard that has a value.
-func (f *filler) home(v vindex.Value) (int, error) {
-	first := f.table.Primary()
-	if !f.table.Keyspace.Sharded || first == nil {
+// lookupShard returns the index of the lookup table's shard that owns v.
+func (f *filler) lookupShard(v vindex.Value) (int, error) {
+	primaryVindex := f.table.Primary()
+	if !f.table.Keyspace.Sharded || primaryVindex == nil {
 		return 0, nil
 	}
-	by, ok := first.Vindex.(vindex.Functional)
+	functional, ok := primaryVindex.Vindex.(vindex.Functional)
 	if !ok {
-		return 0, fmt.Errorf("the lookup table %s is placed by another lookup", f.table)
+		return 0, fmt.Errorf("lookup table %s must not be sharded by another lookup vindex", f.table)
 	}
-	d, err := by.Map(v, nil)
+	d, err := functional.Map(v, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -328,12 +329,12 @@ func literal(v vindex.Value) string {
 	return value.String(string(v.Raw))
 }
 
-// add adds rows that are not there.
+// add inserts the missing lookup rows in one transaction.
 func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) {
 	if len(list) == 0 {
 		return nil
 	}
-	// If this host vanishes, the server must not keep them locked. Between the parts it may have to wait for longer.
+	// If this host disappears, the server must release the locks. The timeout is reset afterward, because the session can be idle for longer between chunks.
 	for _, sql := range []string{"SET SESSION wait_timeout = 10", "BEGIN"} {
 		if _, err := to.Exec(ctx, sql); err != nil {
 			return err
@@ -341,17 +342,17 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 	}
 	defer func() {
 		for _, sql := range []string{"ROLLBACK", "SET SESSION wait_timeout = DEFAULT"} { // after a COMMIT there is nothing to roll back
-			_, ended := to.Exec(ctx, sql)
-			err = errors.Join(err, ended)
+			_, cleanupErr := to.Exec(ctx, sql)
+			err = errors.Join(err, cleanupErr)
 		}
 	}()
 	n, err := f.insert(ctx, to, list)
-	// Who takes one of the owner's rows away from now on takes its lookup row away too, since it waits for that one here. Before, only the lock on the owner's rows has kept them.
-	if _, lost := f.conn.Exec(ctx, "DO 0"); lost != nil {
-		return fmt.Errorf("the rows of %s are not locked any more: %w", f.owner, lost)
+	// From here on, a transaction that deletes an owner row waits for the new lookup row and deletes it too. Until now only the locks on the owner rows prevented a delete, so check that they are still held.
+	if _, pingErr := f.conn.Exec(ctx, "DO 0"); pingErr != nil {
+		return fmt.Errorf("lost the locks on the rows of %s: %w", f.owner, pingErr)
 	}
-	for _, s := range []*server{f.conn, to} { // if not, an error says nothing either
-		if err := f.reigns(ctx, s); err != nil {
+	for _, s := range []*server{f.conn, to} { // after a reparent, an insert error is meaningless too
+		if err := f.checkPrimary(ctx, s); err != nil {
 			return err
 		}
 	}
@@ -363,9 +364,9 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 	return err
 }
 
-// insert inserts rows that are not there, and sees that all of them are there then: of a unique vindex a value may have but one. It returns how many are new.
+// insert inserts the missing lookup rows and returns how many are new. It verifies that all of them exist afterward, because a unique vindex allows only one row per value.
 func (f *filler) insert(ctx context.Context, to *server, list []entry) (added uint64, err error) {
-	table, columns := f.lookup()
+	table, columns := f.lookupTable()
 	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+strings.Join(columns, ", ")+") VALUES "+tuples(list)+" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
 	if err != nil {
 		return 0, err
@@ -376,20 +377,20 @@ func (f *filler) insert(ctx context.Context, to *server, list []entry) (added ui
 	if n, err := f.count(ctx, to, list...); err != nil || n == len(list) {
 		return ok.Affected, err
 	}
-	for _, e := range list { // some may be equal for the server, and one is there for all of them
+	for _, e := range list { // entries that are equal under the collation share one row
 		if n, err := f.count(ctx, to, e); err != nil || n == 0 {
-			return 0, cmp.Or(err, f.twice(e.from))
+			return 0, cmp.Or(err, f.duplicateError(e.from))
 		}
 	}
 	return ok.Affected, nil
 }
 
-// count is how many of some lookup rows, at least one, are there.
+// count returns how many of the given lookup rows exist. list must not be empty.
 func (f *filler) count(ctx context.Context, on *server, list ...entry) (int, error) {
-	table, columns := f.lookup()
-	conditions := make([]string, len(list)) // in (a, b) IN (...) MariaDB does not convert texts to the character sets of their columns
+	table, columns := f.lookupTable()
+	conditions := make([]string, len(list)) // MariaDB skips character set conversion in (a, b) IN (...)
 	for i, e := range list {
-		conditions[i] = e.is
+		conditions[i] = e.where
 	}
 	_, rows, err := on.QueryAll(ctx, "SELECT COUNT(DISTINCT "+strings.Join(columns, ", ")+") FROM "+table+" WHERE "+strings.Join(conditions, " OR "))
 	if err != nil {
@@ -398,9 +399,9 @@ func (f *filler) count(ctx context.Context, on *server, list ...entry) (int, err
 	return strconv.Atoi(rows[0][0].String())
 }
 
-// lookup is the lookup table and the columns of an entry, quoted.
-func (f *filler) lookup() (table string, columns []string) {
-	t := f.by.Table()
+// lookupTable returns the quoted name and columns of the lookup table.
+func (f *filler) lookupTable() (table string, columns []string) {
+	t := f.lookupVindex.Table()
 	for _, c := range append(slices.Clone(t.FromColumns), t.ToColumn) {
 		columns = append(columns, value.Ident(c))
 	}
@@ -415,6 +416,6 @@ func tuples(list []entry) string {
 	return strings.Join(all, ", ")
 }
 
-func (f *filler) twice(what string) error {
-	return refused("the table of vindex %s has another row for %s = %s: either two rows of %s have the same, or it is from an earlier time, and the table must be emptied before it is filled", f.by.Name(), strings.Join(f.from, ", "), what, f.owner)
+func (f *filler) duplicateError(values string) error {
+	return refused("the lookup table of vindex %s already has another row for %s = %s: either two rows of %s have this value, or the lookup row is stale and the lookup table must be emptied before the backfill", f.lookupVindex.Name(), strings.Join(f.from, ", "), values, f.owner)
 }

@@ -1,7 +1,6 @@
-// Package backfill is a kind of workflow: it fills the table of a lookup vindex with the rows that were there before the vindex, and then lets gateways use it.
+// Package backfill implements the workflow that populates a new lookup vindex from existing rows and then enables it for reads.
 //
-// From the moment that the vschema has the vindex, as write_only, gateways keep its table up to date with what they write. So what is missing is added by short transactions that lock the
-// rows which they read: no stream is needed, and nothing is ever taken away.
+// Once the vindex is in the vschema as write_only, gateways maintain its table on every write. The workflow adds the missing rows in short transactions that lock the owner rows they read. It needs no binlog stream and never deletes rows.
 package backfill
 
 import (
@@ -26,27 +25,27 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Kind is the kind's name.
+// Kind is the name of the workflow kind.
 const Kind = "backfill"
 
 const (
-	// tries is how often a step is tried whose servers may be away.
-	tries = 20
-	// hearTime is what gateways get to hear of the vindex; it takes milliseconds. look is the pause between two looks at transactions from before.
-	hearTime, look = 2 * time.Second, 200 * time.Millisecond
-	// factSince, followed by a shard, is the time on its server after which all transactions know the vindex.
+	// maxAttempts limits the attempts of steps whose servers may be unavailable.
+	maxAttempts = 20
+	// vschemaPropagationDelay is the time allowed for gateways to load the vindex, which normally takes milliseconds. pollInterval is how often older transactions are checked.
+	vschemaPropagationDelay, pollInterval = 2 * time.Second, 200 * time.Millisecond
+	// factSince, followed by a shard name, is the key of the server time after which all new transactions maintain the vindex.
 	factSince = "since "
 	writeOnly = "write_only"
 )
 
-// Deps are what the kind works with.
+// Deps holds the dependencies of the workflow.
 type Deps struct {
 	moves.Deps
-	// VSchema compiles that of all keyspaces as it is now.
+	// VSchema compiles the current vschema of all keyspaces.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 }
 
-// Kinds returns the kind.
+// Kinds returns the backfill workflow kind.
 func Kinds(d Deps) []run.Kind { return []run.Kind{kind{d}} }
 
 type kind struct{ Deps }
@@ -57,7 +56,7 @@ func (kind) Name() string { return Kind }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "it has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "it has no operation "+name)
 	}
 	spec := new(reshardv1.BackfillSpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
@@ -66,20 +65,20 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{
 		{
-			Step: workflow.Step{Name: "check", Changes: "nothing: it refuses a vindex that can't be filled", ReadOnly: true, Tries: 2},
-			Do:   func(ctx context.Context, _ *run.Work) error { _, err := j.known(ctx); return err },
+			Step: workflow.Step{Name: "check", Changes: "nothing: checks that the vindex can be backfilled", ReadOnly: true, Tries: 2},
+			Do:   func(ctx context.Context, _ *run.Work) error { _, err := j.resolveVindex(ctx); return err },
 		},
 		{
-			Step: workflow.Step{Name: "wait", Changes: "nothing: it waits for the end of transactions that do not know the vindex", ReadOnly: true, Tries: tries},
-			Do:   j.wait,
+			Step: workflow.Step{Name: "wait", Changes: "nothing: waits for transactions that started before the vindex existed", ReadOnly: true, Tries: maxAttempts},
+			Do:   j.waitForOldTransactions,
 		},
 		{
-			Step: workflow.Step{Name: "fill", Changes: "the lookup table gets the rows that it lacks", ReadOnly: true, Tries: tries},
+			Step: workflow.Step{Name: "fill", Changes: "inserts the missing rows into the lookup table", ReadOnly: true, Tries: maxAttempts},
 			Do:   j.fill,
 		},
 		{
-			Step: workflow.Step{Name: "use", Changes: "gateways find rows by the vindex", Tries: tries},
-			Do:   j.use(false), Undo: j.use(true),
+			Step: workflow.Step{Name: "use", Changes: "enables the vindex for query routing", Tries: maxAttempts},
+			Do:   j.setWriteOnly(false), Undo: j.setWriteOnly(true),
 		},
 	}}, nil
 }
@@ -89,22 +88,22 @@ type job struct {
 	spec *reshardv1.BackfillSpec
 }
 
-// subject is what is filled, as the vschema has it now.
-type subject struct {
-	// owner is the table whose rows are to be found, placed by its first vindex; from are the columns by which they are found.
-	owner *vschema.Table
-	from  []string
-	by    vindex.Lookup
+// lookupSpec describes the vindex to backfill, according to the current vschema.
+type lookupSpec struct {
+	// owner is the table that owns the vindex. Its primary vindex provides the keyspace IDs. from lists its indexed columns.
+	owner        *vschema.Table
+	from         []string
+	lookupVindex vindex.Lookup
 	// table is the lookup table.
 	table *vschema.Table
 }
 
 func refused(format string, args ...any) error {
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
 }
 
-// known finds the vindex in the vschema.
-func (j *job) known(ctx context.Context) (*subject, error) {
+// resolveVindex finds the vindex in the vschema and checks that it can be backfilled.
+func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	compiled, err := j.VSchema(ctx)
 	if err != nil {
 		return nil, err
@@ -112,32 +111,32 @@ func (j *job) known(ctx context.Context) (*subject, error) {
 	name := j.spec.GetVindex()
 	keyspace := compiled.Keyspace(j.spec.GetKeyspace())
 	if keyspace == nil || keyspace.Vindex(name) == nil {
-		return nil, refused("keyspace %s has no vindex %s that can be used: see `pelorus vschema show %[1]s`, and `pelorus doctor`", j.spec.GetKeyspace(), name)
+		return nil, refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`", j.spec.GetKeyspace(), name)
 	}
 	for _, t := range keyspace.Tables() {
 		for _, cv := range t.ColumnVindexes {
 			if cv.Name != name || !cv.Owned {
 				continue
 			}
-			by, ok := cv.Vindex.(vindex.Lookup)
+			lookup, ok := cv.Vindex.(vindex.Lookup)
 			switch {
 			case !ok:
-				return nil, refused("vindex %s computes where rows are: there is nothing to fill", name)
-			case !by.Table().WriteOnly:
-				return nil, refused("vindex %s is used already. To fill it give it the parameter write_only, with which gateways keep it up to date and do not rely on it", name)
+				return nil, refused("vindex %s is not a lookup vindex and needs no backfill", name)
+			case !lookup.Table().WriteOnly:
+				return nil, refused("vindex %s is already used for reads; to backfill it, set the parameter write_only so that gateways maintain it without relying on it", name)
 			case cv.Lookup == nil:
-				return nil, refused("the table %s of vindex %s is in no vschema", by.Table().Name, name)
+				return nil, refused("lookup table %s of vindex %s is not in any vschema", lookup.Table().Name, name)
 			case t.Primary() == nil:
-				return nil, refused("nothing places the rows of table %s", t)
+				return nil, refused("table %s has no primary vindex", t)
 			}
-			return &subject{owner: t, from: cv.Columns, by: by, table: cv.Lookup}, nil
+			return &lookupSpec{owner: t, from: cv.Columns, lookupVindex: lookup, table: cv.Lookup}, nil
 		}
 	}
-	return nil, refused("no table owns vindex %s: name it as `owner`, and the vindex in the table's column_vindexes", name)
+	return nil, refused("no table owns vindex %s; set its `owner` and add it to that table's column_vindexes", name)
 }
 
-// shards are the primaries of those shards of a keyspace that serve.
-func (j *job) shards(ctx context.Context, keyspace string) ([]*servers.Primary, error) {
+// servingPrimaries returns the primaries of the serving shards of a keyspace.
+func (j *job) servingPrimaries(ctx context.Context, keyspace string) ([]*servers.Primary, error) {
 	list, err := j.Topo.Shards(ctx, keyspace)
 	if err != nil {
 		return nil, err
@@ -148,7 +147,7 @@ func (j *job) shards(ctx context.Context, keyspace string) ([]*servers.Primary, 
 			names = append(names, s.GetName())
 		}
 	}
-	return j.Side(ctx, keyspace, names, true)
+	return j.Primaries(ctx, keyspace, names, true)
 }
 
 func pause(ctx context.Context, d time.Duration) error {
@@ -162,19 +161,19 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// wait lets all transactions end that may have been planned before gateways knew the vindex: what they write has no row in the lookup table.
-func (j *job) wait(ctx context.Context, w *run.Work) error {
-	list, err := j.shards(ctx, j.spec.GetKeyspace())
+// waitForOldTransactions waits for the transactions that may have been planned before gateways loaded the vindex. Their writes create no lookup rows.
+func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
+	list, err := j.servingPrimaries(ctx, j.spec.GetKeyspace())
 	if err != nil || w.Dry() {
 		return err
 	}
-	if err := pause(ctx, hearTime); err != nil {
+	if err := pause(ctx, vschemaPropagationDelay); err != nil {
 		return err
 	}
 	for _, p := range list {
 		since, ok := w.Facts().Text(factSince + p.Shard.GetName())
 		if !ok {
-			rows, err := j.ask(ctx, p, "SELECT CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM')")
+			rows, err := j.queryAsAdmin(ctx, p, "SELECT CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM')")
 			if err != nil {
 				return err
 			}
@@ -184,32 +183,32 @@ func (j *job) wait(ctx context.Context, w *run.Work) error {
 			}
 		}
 		for {
-			rows, err := j.ask(ctx, p, "SELECT COUNT(*) FROM information_schema.innodb_trx WHERE trx_started <= '"+since+"'")
+			rows, err := j.queryAsAdmin(ctx, p, "SELECT COUNT(*) FROM information_schema.innodb_trx WHERE trx_started <= '"+since+"'")
 			if err != nil {
 				return err
 			}
 			if rows[0][0] == "0" {
 				break
 			}
-			if err := pause(ctx, look); err != nil {
-				return fmt.Errorf("%s transactions on %s have gone on since %s: %w", rows[0][0], p.Path(), since, err)
+			if err := pause(ctx, pollInterval); err != nil {
+				return fmt.Errorf("%s transactions on %s have been open since %s: %w", rows[0][0], p.Path(), since, err)
 			}
 		}
 	}
 	return nil
 }
 
-// ask lets the agent run a statement as administrator.
-func (j *job) ask(ctx context.Context, p *servers.Primary, sql string) ([][]string, error) {
-	rows, err := (&moves.Job{Deps: j.Deps.Deps}).AskAdministrator(ctx, p, sql)
+// queryAsAdmin runs a query through the agent with the admin account.
+func (j *job) queryAsAdmin(ctx context.Context, p *servers.Primary, sql string) ([][]string, error) {
+	rows, err := (&moves.Job{Deps: j.Deps.Deps}).AdminQuery(ctx, p, sql)
 	if err == nil && len(rows) == 0 {
-		err = errors.New("no answer to " + sql)
+		err = errors.New("no rows returned by " + sql)
 	}
 	return rows, err
 }
 
-// use lets gateways rely on the vindex, or not.
-func (j *job) use(not bool) func(context.Context, *run.Work) error {
+// setWriteOnly returns a step function that sets or clears the write_only parameter of the vindex.
+func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error {
 	return func(ctx context.Context, w *run.Work) error {
 		rec, rev, err := j.Topo.VSchema(ctx, j.spec.GetKeyspace())
 		if err != nil {
@@ -217,20 +216,20 @@ func (j *job) use(not bool) func(context.Context, *run.Work) error {
 		}
 		doc, err := vschema.Parse(rec.GetJson())
 		if err != nil {
-			return run.NeverHeals(err)
+			return run.Permanent(err)
 		}
 		v, ok := doc.Vindexes[j.spec.GetVindex()]
 		if !ok {
-			return refused("vindex %s was taken out of the vschema", j.spec.GetVindex())
+			return refused("vindex %s was removed from the vschema", j.spec.GetVindex())
 		}
-		if (v.Params[writeOnly] == "true") == not {
+		if (v.Params[writeOnly] == "true") == enabled {
 			return nil
 		}
-		if delete(v.Params, writeOnly); not {
+		if delete(v.Params, writeOnly); enabled {
 			v.Params[writeOnly] = "true"
 		}
 		text := doc.Encode()
-		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("vindex %s is only written: %v", j.spec.GetVindex(), not), func(ctx context.Context) error {
+		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v", j.spec.GetVindex(), enabled), func(ctx context.Context) error {
 			_, err := j.Topo.PutVSchema(ctx, j.spec.GetKeyspace(), &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.Now()}, rev)
 			return err
 		})

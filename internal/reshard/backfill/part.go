@@ -15,136 +15,135 @@ import (
 )
 
 const (
-	// lockTries is how often one row is waited for, a second each time; lockPause is what others get in between: they may wait for this session, on another server.
-	lockTries, lockPause = 50, 50 * time.Millisecond
-	// errLockWait, errDeadlock and errNoWait are the servers' answers to who does not get a lock.
+	// maxLockAttempts limits the one-second waits for a single row lock. lockRetryDelay lets other transactions proceed in between, since they may be waiting for the backfill on another server.
+	maxLockAttempts, lockRetryDelay = 50, 50 * time.Millisecond
+	// errLockWait, errDeadlock and errNoWait are the server errors for a lock that was not granted.
 	errLockWait, errDeadlock, errNoWait = 1205, 1213, 3572
-	// chases is how often a row is looked for that has another primary key each time it is to be locked.
-	chases = 100
+	// maxRereads limits the attempts to find a row whose primary key changes each time before it can be locked.
+	maxRereads = 100
 )
 
-// owned is one of the owner's rows, with its lookup row and the place of that one's home.
-type owned struct {
-	at move.Place
+// ownerRow is a row of the owner table, with its lookup row and the index of its lookup shard.
+type ownerRow struct {
+	key move.Key
 	entry
-	home int
+	shard int
 }
 
-// part adds the lookup rows of the next rows, and returns the last of them; nil at the end of the table.
+// fillChunk adds the lookup rows for the next chunk. It returns the last key of the chunk, or nil at the end of the table.
 //
-// The rows are read without locks, and then locked by their keys. A range would have those in it too that are being inserted, at the end of a table without a break; these bring their lookup rows along.
-// One that is coming from another key is found there, or by the next walk.
-func (f *filler) part(ctx context.Context, at done) (move.Place, error) {
-	_, last, err := f.conn.QueryAll(ctx, f.own.Next(at.After, part))
+// It reads the rows without locks and then locks them by key. A range lock would also wait for uncommitted inserts, which never stop at the end of a busy table and which write their own lookup rows. A row that is moving from another key is found under that key or by the next pass.
+func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error) {
+	_, last, err := f.conn.QueryAll(ctx, f.ownerTable.ChunkEndSQL(cp.After, chunkRows))
 	if err != nil {
 		return nil, err
 	}
-	r := move.Range{After: at.After}
+	r := move.Range{After: cp.After}
 	if len(last) > 0 {
-		r.Upto = f.own.PlaceOf(client.Raw(last[0]))
+		r.Upto = f.ownerTable.KeyOf(client.Raw(last[0]))
 	}
-	rows, err := f.read(ctx, f.pick.Rows(r))
+	rows, err := f.read(ctx, f.projection.ValuesSQL(r))
 	if err != nil {
 		return nil, err
 	}
 	f.rows += int64(len(rows))
-	if at.Walks > 0 {
-		if rows, err = f.doubtful(ctx, rows); err != nil {
+	if cp.Passes > 0 {
+		if rows, err = f.possiblyMissing(ctx, rows); err != nil {
 			return nil, err
 		}
 	}
-	if err := f.chase(ctx, r, rows); err != nil {
+	if err := f.fillRange(ctx, r, rows); err != nil {
 		return nil, err
 	}
-	return r.Upto, f.reigns(ctx, f.conn)
+	return r.Upto, f.checkPrimary(ctx, f.conn)
 }
 
-// doubtful leaves out the rows whose home has all that it should have of them: gateways keep a lookup row that is there, so nothing needs to be locked for it.
-func (f *filler) doubtful(ctx context.Context, rows []owned) ([]owned, error) {
-	whole := make([]bool, len(f.homes))
-	for i, list := range f.byHome(rows) {
+// possiblyMissing removes the rows whose lookup shard already has all expected entries. Gateways maintain existing lookup rows, so these need no locks.
+func (f *filler) possiblyMissing(ctx context.Context, rows []ownerRow) ([]ownerRow, error) {
+	complete := make([]bool, len(f.lookupShards))
+	for i, list := range f.groupByShard(rows) {
 		if len(list) == 0 {
 			continue
 		}
-		n, err := f.count(ctx, f.homes[i], list...)
-		if err := cmp.Or(f.reigns(ctx, f.homes[i]), err); err != nil {
+		n, err := f.count(ctx, f.lookupShards[i], list...)
+		if err := cmp.Or(f.checkPrimary(ctx, f.lookupShards[i]), err); err != nil {
 			return nil, err
 		}
-		whole[i] = n == len(list)
+		complete[i] = n == len(list)
 	}
-	return slices.DeleteFunc(rows, func(row owned) bool { return whole[row.home] }), nil
+	return slices.DeleteFunc(rows, func(row ownerRow) bool { return complete[row.shard] }), nil
 }
 
-// byHome are the lookup rows of some rows, each once, for each of the homes.
-func (f *filler) byHome(rows []owned) [][]entry {
-	lists, listed := make([][]entry, len(f.homes)), make(map[entry]bool, len(rows))
+// groupByShard returns the distinct lookup rows for each lookup shard.
+func (f *filler) groupByShard(rows []ownerRow) [][]entry {
+	lists, listed := make([][]entry, len(f.lookupShards)), make(map[entry]bool, len(rows))
 	for _, row := range rows {
 		if !listed[row.entry] {
-			lists[row.home], listed[row.entry] = append(lists[row.home], row.entry), true
+			lists[row.shard], listed[row.entry] = append(lists[row.shard], row.entry), true
 		}
 	}
 	return lists
 }
 
-// chase adds the lookup rows of rows that were seen in a range, as far as they still are in it, under whatever key.
-func (f *filler) chase(ctx context.Context, r move.Range, rows []owned) error {
-	for try := 0; len(rows) > 0; try++ {
-		if try == chases {
-			return fmt.Errorf("a row of %s, last seen at (%s), had another primary key each of the %d times that it was to be locked: stop what changes it", f.owner, rows[0].at, chases)
+// fillRange adds the lookup rows for rows that were read from a range and are still in it, even under another key.
+func (f *filler) fillRange(ctx context.Context, r move.Range, rows []ownerRow) error {
+	for attempt := 0; len(rows) > 0; attempt++ {
+		if attempt == maxRereads {
+			return fmt.Errorf("cannot lock a row of %s, last seen at (%s): its primary key changed before each of %d attempts; stop the statements that change it", f.owner, rows[0].key, maxRereads)
 		}
-		lacking := make(map[entry]bool, len(rows))
+		missing := make(map[entry]bool, len(rows))
 		for _, row := range rows {
-			lacking[row.entry] = true
+			missing[row.entry] = true
 		}
-		covered, err := f.cover(ctx, rows)
+		filled, err := f.fillRows(ctx, rows)
 		if err != nil {
 			return err
 		}
-		for _, row := range covered {
-			delete(lacking, row.entry)
+		for _, row := range filled {
+			delete(missing, row.entry)
 		}
-		if len(lacking) == 0 {
+		if len(missing) == 0 {
 			break
 		}
-		if rows, err = f.read(ctx, f.pick.Rows(r)); err != nil {
+		if rows, err = f.read(ctx, f.projection.ValuesSQL(r)); err != nil {
 			return err
 		}
-		rows = slices.DeleteFunc(rows, func(row owned) bool { return !lacking[row.entry] })
+		rows = slices.DeleteFunc(rows, func(row ownerRow) bool { return !missing[row.entry] })
 	}
 	return nil
 }
 
-// cover adds the lookup rows of what is in the places of some rows now, and returns that. Of a busy table many rows may never be free all at once, so they are halved then.
-func (f *filler) cover(ctx context.Context, rows []owned) ([]owned, error) {
-	for try := 1; ; try++ {
-		covered, err := f.once(ctx, rows)
-		answer, ok := errors.AsType[*wire.MySQLError](err)
+// fillRows adds the lookup rows for the rows that currently have the given keys, and returns those rows. In a busy table they may never all be unlocked at once, so it halves the set after a lock conflict.
+func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, error) {
+	for attempt := 1; ; attempt++ {
+		filled, err := f.tryFillRows(ctx, rows)
+		mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
 		switch {
-		case !ok || !slices.Contains([]uint16{errLockWait, errDeadlock, errNoWait}, answer.Errno):
-			return covered, err
+		case !ok || !slices.Contains([]uint16{errLockWait, errDeadlock, errNoWait}, mysqlErr.Errno):
+			return filled, err
 		case len(rows) > 1:
-			if covered, err = f.cover(ctx, rows[:len(rows)/2]); err != nil {
+			if filled, err = f.fillRows(ctx, rows[:len(rows)/2]); err != nil {
 				return nil, err
 			}
-			more, err := f.cover(ctx, rows[len(rows)/2:])
-			return append(covered, more...), err
-		case try == lockTries:
-			return nil, fmt.Errorf("the row (%s) of %s, or its lookup row, stays locked: end the transaction that has it: %w", rows[0].at, f.owner, err)
+			more, err := f.fillRows(ctx, rows[len(rows)/2:])
+			return append(filled, more...), err
+		case attempt == maxLockAttempts:
+			return nil, fmt.Errorf("row (%s) of %s or its lookup row is still locked; end the transaction that holds the lock: %w", rows[0].key, f.owner, err)
 		}
-		if err := pause(ctx, lockPause); err != nil {
+		if err := pause(ctx, lockRetryDelay); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// once is one try of cover. As long as the rows are locked nobody takes their lookup rows away. Only a single row is waited for: then no other is kept from applications meanwhile.
-func (f *filler) once(ctx context.Context, rows []owned) (covered []owned, err error) {
+// tryFillRows is one attempt of fillRows. While the owner rows are locked, their lookup rows cannot be deleted. It waits for a lock only if there is a single row, so that it never blocks other rows while it waits.
+func (f *filler) tryFillRows(ctx context.Context, rows []ownerRow) (filled []ownerRow, err error) {
 	if _, err := f.conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err
 	}
 	defer func() {
-		_, ended := f.conn.Exec(ctx, "ROLLBACK") // nothing was changed there
-		err = errors.Join(err, ended)
+		_, rollbackErr := f.conn.Exec(ctx, "ROLLBACK") // read-only transaction
+		err = errors.Join(err, rollbackErr)
 	}()
 	lock := " FOR SHARE"
 	if f.conn.IsMariaDB() {
@@ -153,36 +152,36 @@ func (f *filler) once(ctx context.Context, rows []owned) (covered []owned, err e
 	if len(rows) > 1 {
 		lock += " NOWAIT"
 	}
-	places := make([]move.Place, len(rows))
+	keys := make([]move.Key, len(rows))
 	for i, row := range rows {
-		places[i] = row.at
+		keys[i] = row.key
 	}
-	if covered, err = f.read(ctx, f.pick.RowsAt(places...)+lock); err != nil {
+	if filled, err = f.read(ctx, f.projection.ValuesAtSQL(keys...)+lock); err != nil {
 		return nil, err
 	}
-	for i, list := range f.byHome(covered) {
-		if err := f.add(ctx, f.homes[i], list); err != nil {
+	for i, list := range f.groupByShard(filled) {
+		if err := f.add(ctx, f.lookupShards[i], list); err != nil {
 			return nil, err
 		}
 	}
-	return covered, nil
+	return filled, nil
 }
 
-// read returns those rows of a query of f.pick that are to have a lookup row.
-func (f *filler) read(ctx context.Context, query string) ([]owned, error) {
+// read runs a query built by f.projection and returns the rows that need a lookup row.
+func (f *filler) read(ctx context.Context, query string) ([]ownerRow, error) {
 	_, rows, err := f.conn.QueryAll(ctx, query)
 	if err != nil {
 		return nil, err
 	}
-	out := make([]owned, 0, len(rows))
+	out := make([]ownerRow, 0, len(rows))
 	for _, row := range rows {
 		raw := client.Raw(row)
-		e, home, err := f.entry(raw)
+		e, shard, err := f.entry(raw)
 		if err != nil {
-			return nil, run.NeverHeals(err)
+			return nil, run.Permanent(err)
 		}
-		if home >= 0 {
-			out = append(out, owned{f.own.PlaceOf(raw), e, home})
+		if shard >= 0 {
+			out = append(out, ownerRow{f.ownerTable.KeyOf(raw), e, shard})
 		}
 	}
 	return out, nil

@@ -1,7 +1,6 @@
-// Package changes makes one change feed of a keyspace's shards: it reads each at the agent of its primary, goes on with the next primary after a failover, and with the shards that
-// serve in its place after a reshard, so that each change comes once and those of a row in order.
+// Package changefeed merges the shards of a keyspace into one change feed. It reads each shard through the agent of its primary. It continues on the new primary after a failover and on the successor shards after a reshard. Each change is delivered once, and the changes to a row are in order.
 //
-// It keeps nothing: the cursor is the reader's. It gives no rows that were there before the cursor, and no order among shards.
+// The client holds the cursor; the package stores no state. The feed has no initial snapshot and no ordering across shards.
 package changes
 
 import (
@@ -28,241 +27,241 @@ import (
 )
 
 const (
-	// silence is how long an agent may say nothing; it speaks twice a second. Before its first word, firstWord, MariaDB may have to read a file of its log.
-	silence, firstWord = 5 * time.Second, 30 * time.Second
-	// servesEvery is the pause between two looks whether a shard that is read still serves.
-	servesEvery = 5 * time.Second
-	// retryPause is between two attempts to read a shard, patience for how long these may fail: many failovers.
-	retryPause, patience = 200 * time.Millisecond, time.Minute
-	// idleEvery is how often a cursor is sent while nothing changes.
-	idleEvery = time.Second
+	// idleTimeout limits the time between responses of an agent, which normally sends two per second. firstResponseTimeout is longer because MariaDB may have to scan a binlog file first.
+	idleTimeout, firstResponseTimeout = 5 * time.Second, 30 * time.Second
+	// servingCheckInterval is how often the feed checks that a shard it reads is still serving.
+	servingCheckInterval = 5 * time.Second
+	// retryDelay is the pause between attempts to read a shard. retryTimeout is how long they may keep failing, which is enough for several failovers.
+	retryDelay, retryTimeout = 200 * time.Millisecond, time.Minute
+	// idleCursorInterval is how often a cursor is sent while nothing changes.
+	idleCursorInterval = time.Second
 )
 
-// Deps are what feeds work with.
+// Deps holds the dependencies of change feeds.
 type Deps struct {
-	Rows moves.Deps
-	// Agent is the way to a tablet's agent.
+	Migrate moves.Deps
+	// Agent returns a client for a tablet's agent.
 	Agent func(*topov1.Tablet) changev1connect.ChangeServiceClient
 }
 
-// watch is a feed under way.
+// watch is the state of a running feed.
 type watch struct {
 	Deps
-	want *changev1.ReadChangesRequest
-	send func(*controlv1.WatchChangesResponse) error
-	// fail ends the feed.
+	agentReq *changev1.ReadChangesRequest
+	send     func(*controlv1.WatchChangesResponse) error
+	// fail stops the feed with an error.
 	fail context.CancelCauseFunc
-	work sync.WaitGroup
+	wg   sync.WaitGroup
 
-	// mu is held while something is sent, and from the first part of a transaction to its last.
-	mu      sync.Mutex
-	at      *cursor
-	reading map[*changev1.ShardPosition]bool
-	sent    time.Time
+	// mu is held during each send, and from the first part of a transaction to its last.
+	mu       sync.Mutex
+	cursor   *cursor
+	reading  map[*changev1.ShardPosition]bool
+	lastSent time.Time
 }
 
-// Watch sends changes until ctx ends or something fails, and says why. send is called by one goroutine at a time.
+// Watch sends changes until ctx is done or an error occurs, and returns the cause. It never calls send concurrently.
 func (d Deps) Watch(ctx context.Context, req *controlv1.WatchChangesRequest, send func(*controlv1.WatchChangesResponse) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	w := &watch{Deps: d, send: send, fail: fail, reading: map[*changev1.ShardPosition]bool{}}
 	keys, err := vindex.ParseShardName(cmp.Or(req.GetKeyRange(), "-"))
 	if err != nil {
-		return fmt.Errorf("%w: the key range: %w", topo.ErrInvalid, err)
+		return fmt.Errorf("%w: parse key range: %w", topo.ErrInvalid, err)
 	}
-	if w.want, err = d.request(ctx, req, keys); err != nil {
+	if w.agentReq, err = d.agentRequest(ctx, req, keys); err != nil {
 		return err
 	}
 	if req.Cursor == nil {
-		err = w.now(ctx, req.GetKeyspace(), keys)
+		err = w.startAtCurrent(ctx, req.GetKeyspace(), keys)
 	} else {
 		err = w.resume(req, keys)
 	}
 	if err == nil {
-		err = w.tell(&controlv1.WatchChangesResponse{})
+		err = w.sendWithCursor(&controlv1.WatchChangesResponse{})
 	}
 	if err != nil {
 		return err
 	}
 	w.mu.Lock()
-	w.arrange(ctx)
+	w.startReaders(ctx)
 	w.mu.Unlock()
-	w.work.Wait()
+	w.wg.Wait()
 	return context.Cause(ctx)
 }
 
-// resume begins at a request's cursor.
+// resume positions the feed at the request's cursor.
 func (w *watch) resume(req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (err error) {
-	if w.at, err = parseCursor(req.GetCursor()); err != nil {
-		return fmt.Errorf("%w: the cursor is none that a feed has given: %w", topo.ErrInvalid, err)
+	if w.cursor, err = parseCursor(req.GetCursor()); err != nil {
+		return fmt.Errorf("%w: malformed cursor: %w", topo.ErrInvalid, err)
 	}
-	if w.at.GetKeyspace() != req.GetKeyspace() || !w.at.keys.Equal(keys) {
-		return fmt.Errorf("%w: the cursor is one of keyspace %s and the key range %s", topo.ErrInvalid, w.at.GetKeyspace(), w.at.keys.Name())
+	if w.cursor.GetKeyspace() != req.GetKeyspace() || !w.cursor.keys.Equal(keys) {
+		return fmt.Errorf("%w: the cursor belongs to keyspace %s and key range %s", topo.ErrInvalid, w.cursor.GetKeyspace(), w.cursor.keys.Name())
 	}
 	return nil
 }
 
-// now begins where the shards are that serve.
-func (w *watch) now(ctx context.Context, keyspace string, keys vindex.KeyRange) error {
-	w.at = &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, KeyRange: proto.String(keys.Name())}, keys: keys}
-	names, err := w.serving(ctx, keyspace, keys)
+// startAtCurrent positions the feed at the current position of each serving shard.
+func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex.KeyRange) error {
+	w.cursor = &cursor{Cursor: &changev1.Cursor{Keyspace: &keyspace, KeyRange: proto.String(keys.Name())}, keys: keys}
+	names, err := w.servingShards(ctx, keyspace, keys)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		s, err := w.present(ctx, name)
+		s, err := w.currentPosition(ctx, name)
 		if err != nil {
 			return err
 		}
-		w.at.Shards = append(w.at.Shards, s)
+		w.cursor.Shards = append(w.cursor.Shards, s)
 	}
-	// A shard names its successors only after the topology has them.
-	if still, err := w.serving(ctx, keyspace, keys); err != nil || !slices.Equal(still, names) {
-		return cmp.Or(err, fmt.Errorf("%w: other shards have begun to serve just now: ask again", topo.ErrConflict))
+	// Successors are written to a shard's binlog only after the topology changes. If the serving shards are unchanged, the positions precede any such record.
+	if still, err := w.servingShards(ctx, keyspace, keys); err != nil || !slices.Equal(still, names) {
+		return cmp.Or(err, fmt.Errorf("%w: the serving shards changed while the feed was starting; retry", topo.ErrConflict))
 	}
 	return nil
 }
 
-// present is where a shard is now.
-func (w *watch) present(ctx context.Context, shard string) (*changev1.ShardPosition, error) {
+// currentPosition returns the current GTID position of a shard.
+func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.ShardPosition, error) {
 	s := &changev1.ShardPosition{Shard: &shard}
-	return s, w.persist(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) { s.Position = r.Position; return true, nil }, nil)
+	return s, w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) { s.Position = r.Position; return true, nil }, nil)
 }
 
-// serving are the shards that serve any keys of a range, at least one.
-func (d Deps) serving(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
-	list, err := d.Rows.Topo.Shards(ctx, keyspace)
+// servingShards returns the serving shards that overlap a key range. It fails if there are none.
+func (d Deps) servingShards(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
+	list, err := d.Migrate.Topo.Shards(ctx, keyspace)
 	for _, s := range list {
-		if own, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() && own.Intersects(keys) {
+		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() && shardRange.Intersects(keys) {
 			names = append(names, s.GetName())
 		}
 	}
 	if err == nil && len(names) == 0 {
-		err = errcode.New(errcode.RefusedByState, "no shard of "+keyspace+" serves these keys")
+		err = errcode.New(errcode.RefusedByState, "no shard of "+keyspace+" serves this key range")
 	}
 	return names, err
 }
 
-// arrange lets each shard be read that is due. The caller has the lock.
-func (w *watch) arrange(ctx context.Context) {
-	for _, s := range w.at.due() {
+// startReaders starts a reader for each readable shard that has none. The caller must hold w.mu.
+func (w *watch) startReaders(ctx context.Context) {
+	for _, s := range w.cursor.readable() {
 		if !w.reading[s] {
 			w.reading[s] = true
-			w.work.Go(func() { w.follow(ctx, s) })
+			w.wg.Go(func() { w.streamShard(ctx, s) })
 		}
 	}
 }
 
-// follow passes on the changes of a shard until others serve in its place, or the feed fails.
-func (w *watch) follow(ctx context.Context, s *changev1.ShardPosition) {
-	within, end := false, &ending{watch: w, shard: s.GetShard(), looked: time.Now()}
-	err := w.persist(ctx, s, func(r *changev1.ReadChangesResponse) (over bool, err error) {
-		if !within {
-			if err := end.passed(ctx, s.GetPosition()); err != nil {
+// streamShard forwards the changes of a shard until its successors take over or the feed fails.
+func (w *watch) streamShard(ctx context.Context, s *changev1.ShardPosition) {
+	inTxn, check := false, &successorCheck{watch: w, shard: s.GetShard(), lastCheck: time.Now()}
+	err := w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (done bool, err error) {
+		if !inTxn {
+			if err := check.check(ctx, s.GetPosition()); err != nil {
 				return false, err
 			}
 			w.mu.Lock()
 		}
-		if within = r.Position == nil; !within {
+		if inTxn = r.Position == nil; !inTxn {
 			defer w.mu.Unlock()
 		}
-		if ctx.Err() != nil { // another shard's transaction may have been cut short
+		if ctx.Err() != nil { // another shard's transaction may be incomplete
 			return false, context.Cause(ctx)
 		}
 		out := &controlv1.WatchChangesResponse{Shard: s.Shard, Transactions: r.GetTransactions()}
-		if within {
+		if inTxn {
 			return false, w.send(out)
 		}
 		s.Position = r.Position
-		if over = r.Successor != nil && w.at.succeed(s, r.GetSuccessor()); over {
+		if done = r.Successor != nil && w.cursor.addSuccessor(s, r.GetSuccessor()); done {
 			delete(w.reading, s)
-			w.arrange(ctx)
+			w.startReaders(ctx)
 		}
-		if len(out.Transactions) == 0 && !over && time.Since(w.sent) < idleEvery {
+		if len(out.Transactions) == 0 && !done && time.Since(w.lastSent) < idleCursorInterval {
 			return false, nil
 		}
-		return over, w.tell(out)
-	}, &within)
+		return done, w.sendWithCursor(out)
+	}, &inTxn)
 	if err != nil {
 		w.fail(err)
 	}
-	if within {
+	if inTxn {
 		w.mu.Unlock()
 	}
 }
 
-// tell sends a response with the cursor.
-func (w *watch) tell(out *controlv1.WatchChangesResponse) error {
-	text, err := w.at.text()
+// sendWithCursor sends a response with the current cursor.
+func (w *watch) sendWithCursor(out *controlv1.WatchChangesResponse) error {
+	text, err := w.cursor.encode()
 	if err != nil {
 		return err
 	}
-	out.Cursor, w.sent = &text, time.Now()
+	out.Cursor, w.lastSent = &text, time.Now()
 	return w.send(out)
 }
 
-// takeError is an error of whoever takes responses.
-type takeError struct{ error }
+// handlerError wraps an error returned by the response handler.
+type handlerError struct{ error }
 
-// persist reads a shard from its position on, at whoever reigns there, until take says that it is over. It does not try again while within says that a part of a transaction was taken.
-func (w *watch) persist(ctx context.Context, s *changev1.ShardPosition, take func(*changev1.ReadChangesResponse) (over bool, err error), within *bool) error {
-	path, heard := w.at.GetKeyspace()+"/"+s.GetShard(), time.Now()
+// readWithRetry reads a shard from its current primary until handle reports that it is done. It does not retry while *inTxn is true, because part of a transaction was already delivered.
+func (w *watch) readWithRetry(ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (done bool, err error), inTxn *bool) error {
+	path, lastResponse := w.cursor.GetKeyspace()+"/"+s.GetShard(), time.Now()
 	for {
 		responses := 0
-		err := w.read(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
-			over, err := take(r)
-			if responses++; responses > 1 { // the first comes before anything was read
-				heard = time.Now()
+		err := w.readOnce(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
+			done, err := handle(r)
+			if responses++; responses > 1 { // the first response is sent before any binlog is read
+				lastResponse = time.Now()
 			}
-			return over, err
+			return done, err
 		})
-		taking, taken := errors.AsType[takeError](err)
+		handlerErr, fromHandler := errors.AsType[handlerError](err)
 		switch code := connect.CodeOf(err); {
-		case err == nil || taken:
-			return taking.error
+		case err == nil || fromHandler:
+			return handlerErr.error
 		case errcode.Has(err, errcode.RecordMissing):
-			return errcode.New(errcode.RefusedByState, "shard "+path+" was removed before all of its changes were read: begin anew without a cursor")
+			return errcode.New(errcode.RefusedByState, "shard "+path+" was removed before all of its changes were read; restart the feed without a cursor")
 		case code == connect.CodeUnimplemented:
-			return errcode.New(errcode.RefusedByState, "the agent of the primary of "+path+" is of a release without change feeds: upgrade it")
+			return errcode.New(errcode.RefusedByState, "the agent of the primary of "+path+" does not support change feeds; upgrade it")
 		case code == connect.CodeFailedPrecondition, code == connect.CodeResourceExhausted:
-			return fmt.Errorf("the changes of %s: %w", path, err)
-		case within != nil && *within, time.Since(heard) > patience:
-			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("the changes of %s: %w; ask again from the last cursor", path, err))
+			return fmt.Errorf("read changes of %s: %w", path, err)
+		case inTxn != nil && *inTxn, time.Since(lastResponse) > retryTimeout:
+			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("read changes of %s: %w; retry from the last cursor", path, err))
 		}
 		select {
-		case <-time.After(retryPause):
+		case <-time.After(retryDelay):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// read is one attempt of persist.
-func (w *watch) read(ctx context.Context, s *changev1.ShardPosition, take func(*changev1.ReadChangesResponse) (bool, error)) error {
+// readOnce is one attempt of readWithRetry.
+func (w *watch) readOnce(ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (bool, error)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silent := time.AfterFunc(firstWord, cancel)
-	defer silent.Stop()
-	p, err := servers.Find(ctx, w.Rows.Topo, w.at.GetKeyspace(), s.GetShard())
+	timer := time.AfterFunc(firstResponseTimeout, cancel)
+	defer timer.Stop()
+	p, err := servers.FindPrimary(ctx, w.Migrate.Topo, w.cursor.GetKeyspace(), s.GetShard())
 	if err != nil {
 		return err
 	}
-	want := proto.CloneOf(w.want)
-	want.Position = s.Position
-	stream, err := w.Agent(p.Tablet).ReadChanges(ctx, connect.NewRequest(want))
+	req := proto.CloneOf(w.agentReq)
+	req.Position = s.Position
+	stream, err := w.Agent(p.Tablet).ReadChanges(ctx, connect.NewRequest(req))
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
-	defer cancel() // Close would wait for the rest
+	defer cancel() // Close would drain the stream
 	for stream.Receive() {
-		silent.Stop()
-		if over, err := take(stream.Msg()); err != nil {
-			return takeError{err}
-		} else if over {
+		timer.Stop()
+		if done, err := handle(stream.Msg()); err != nil {
+			return handlerError{err}
+		} else if done {
 			return nil
 		}
-		silent.Reset(silence)
+		timer.Reset(idleTimeout)
 	}
-	return cmp.Or(stream.Err(), errors.New("the agent has ended the feed"))
+	return cmp.Or(stream.Err(), errors.New("the agent closed the feed"))
 }

@@ -13,13 +13,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// cursor is where a feed is. It does no I/O.
+// cursor is the position of a feed in each shard. It performs no I/O.
 type cursor struct {
 	*changev1.Cursor
 	keys vindex.KeyRange
 }
 
-// parseCursor reads what text has written.
+// parseCursor decodes the output of encode.
 func parseCursor(text string) (*cursor, error) {
 	c := &cursor{Cursor: new(changev1.Cursor)}
 	raw, err := base64.RawURLEncoding.DecodeString(text)
@@ -33,51 +33,51 @@ func parseCursor(text string) (*cursor, error) {
 		return nil, err
 	}
 	if len(c.GetShards()) == 0 {
-		return nil, errors.New("it has no shard")
+		return nil, errors.New("no shards")
 	}
 	for _, s := range c.GetShards() {
 		for _, one := range append([]*changev1.ShardPosition{s}, s.GetSuccessors()...) {
 			if _, err := vindex.ParseShardName(one.GetShard()); err != nil || one.Position == nil {
-				return nil, fmt.Errorf("it has no position in shard %q", one.GetShard())
+				return nil, fmt.Errorf("no position for shard %q", one.GetShard())
 			}
 		}
 	}
 	return c, nil
 }
 
-func (c *cursor) text() (string, error) {
+func (c *cursor) encode() (string, error) {
 	raw, err := proto.Marshal(c.Cursor)
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
-// keysOf is the range of a shard whose name was checked.
-func keysOf(s *changev1.ShardPosition) vindex.KeyRange {
+// keyRangeOf returns the key range of a shard whose name has been validated.
+func keyRangeOf(s *changev1.ShardPosition) vindex.KeyRange {
 	keys, _ := vindex.ParseShardName(s.GetShard())
 	return keys
 }
 
-// due are the shards that may be read: nobody who has served any of their keys before them is still to be read, so that the changes of each row stay in order.
-func (c *cursor) due() []*changev1.ShardPosition {
+// readable returns the shards that can be read now. A shard must wait until all shards that served any of its keys earlier are fully read, to keep the changes to each row in order.
+func (c *cursor) readable() []*changev1.ShardPosition {
 	return slices.DeleteFunc(slices.Clone(c.GetShards()), func(s *changev1.ShardPosition) bool {
 		return slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
-			return o.GetSince() < s.GetSince() && keysOf(o).Intersects(keysOf(s))
+			return o.GetSince() < s.GetSince() && keyRangeOf(o).Intersects(keyRangeOf(s))
 		})
 	})
 }
 
-// succeed notes a successor of a shard. When all of its keys have one, the shard is read to its end: they take its place, and it says true.
-func (c *cursor) succeed(s, by *changev1.ShardPosition) bool {
-	if _, err := vindex.ParseShardName(by.GetShard()); err != nil || !keysOf(by).Intersects(keysOf(s)) { // it only sends tables that all shards have
+// addSuccessor records a successor of s. Once the successors cover the key range of s, it is fully read. They then replace it in the cursor, and addSuccessor returns true.
+func (c *cursor) addSuccessor(s, successor *changev1.ShardPosition) bool {
+	if _, err := vindex.ParseShardName(successor.GetShard()); err != nil || !keyRangeOf(successor).Intersects(keyRangeOf(s)) { // that stream carries only reference tables
 		return false
 	}
-	s.Successors = append(slices.DeleteFunc(s.Successors, func(o *changev1.ShardPosition) bool { return o.GetShard() == by.GetShard() }), by)
-	if !covered(keysOf(s), s.GetSuccessors()) {
+	s.Successors = append(slices.DeleteFunc(s.Successors, func(o *changev1.ShardPosition) bool { return o.GetShard() == successor.GetShard() }), successor)
+	if !covered(keyRangeOf(s), s.GetSuccessors()) {
 		return false
 	}
 	c.Shards = slices.DeleteFunc(c.Shards, func(o *changev1.ShardPosition) bool { return o == s })
 	for _, next := range s.GetSuccessors() {
-		// One that follows several is named by each, and waits for all of them at the same position.
-		if keysOf(next).Intersects(c.keys) && !slices.ContainsFunc(c.Shards, func(o *changev1.ShardPosition) bool {
+		// After a merge, every predecessor names the same successor at the same position. Add it only once.
+		if keyRangeOf(next).Intersects(c.keys) && !slices.ContainsFunc(c.Shards, func(o *changev1.ShardPosition) bool {
 			return o.GetShard() == next.GetShard() && o.GetPosition() == next.GetPosition() && o.GetSince() > s.GetSince()
 		}) {
 			c.Shards = append(c.Shards, next)
@@ -86,11 +86,11 @@ func (c *cursor) succeed(s, by *changev1.ShardPosition) bool {
 	return true
 }
 
-// covered says whether shards have all keys of a range together.
-func covered(keys vindex.KeyRange, by []*changev1.ShardPosition) bool {
+// covered reports whether the shards together cover a key range.
+func covered(keys vindex.KeyRange, shards []*changev1.ShardPosition) bool {
 	var ranges []vindex.KeyRange
-	for _, s := range by {
-		ranges = append(ranges, keysOf(s))
+	for _, s := range shards {
+		ranges = append(ranges, keyRangeOf(s))
 	}
 	slices.SortFunc(ranges, vindex.CompareRanges)
 	all := ranges[0]

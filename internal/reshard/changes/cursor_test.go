@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSuccessors: through any history of reshards, read in any order and taken up again from any cursor, each key is read once in each time at which a shard served it, in order.
+// TestSuccessors checks that each key is read exactly once per serving period, in order. It uses random reshard histories and read orders, and resumes from every cursor.
 func TestSuccessors(t *testing.T) {
 	layouts := [][]string{{"-"}, {"-80", "80-"}, {"-55", "55-aa", "aa-"}, {"-33", "33-66", "66-99", "99-cc", "cc-"}, {"-40", "40-c0", "c0-"}}
 	for seed := range uint64(300) {
@@ -30,51 +30,51 @@ func TestSuccessors(t *testing.T) {
 		keys, _ := vindex.ParseShardName([]string{"-", "60-90"}[seed%2])
 		c := &cursor{Cursor: &changev1.Cursor{KeyRange: proto.String(keys.Name())}}
 		for _, s := range history[0] {
-			if keysOf(s).Intersects(keys) {
+			if keyRangeOf(s).Intersects(keys) {
 				c.Shards = append(c.Shards, s)
 			}
 		}
 		var read [256][]int64
 		note := func(s *changev1.ShardPosition) {
 			for key := range read {
-				if keysOf(s).Contains([]byte{byte(key)}) {
+				if keyRangeOf(s).Contains([]byte{byte(key)}) {
 					read[key] = append(read[key], s.GetSince())
 				}
 			}
 		}
 		for {
-			text, err := c.text()
+			text, err := c.encode()
 			if err == nil {
 				c, err = parseCursor(text)
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
-			due := slices.DeleteFunc(c.due(), func(s *changev1.ShardPosition) bool { return int(s.GetSince()) == len(history)-1 })
-			if len(due) == 0 {
+			readable := slices.DeleteFunc(c.readable(), func(s *changev1.ShardPosition) bool { return int(s.GetSince()) == len(history)-1 })
+			if len(readable) == 0 {
 				break
 			}
-			s := due[random.IntN(len(due))]
+			s := readable[random.IntN(len(readable))]
 			next := history[s.GetSince()+1]
-			if c.succeed(s, proto.CloneOf(next[random.IntN(len(next))])) {
+			if c.addSuccessor(s, proto.CloneOf(next[random.IntN(len(next))])) {
 				note(s)
 			}
 		}
-		for _, s := range c.due() {
+		for _, s := range c.readable() {
 			note(s)
 		}
-		for key, times := range read {
-			if keys.Contains([]byte{byte(key)}) && fmt.Sprint(times) != "[0 1 2 3 4]" {
-				t.Fatalf("seed %d: key %02x was read in the times %v", seed, key, times)
+		for key, periods := range read {
+			if keys.Contains([]byte{byte(key)}) && fmt.Sprint(periods) != "[0 1 2 3 4]" {
+				t.Fatalf("seed %d: key %02x was read in periods %v", seed, key, periods)
 			}
 		}
 	}
 }
 
-// FuzzCursor: whatever is taken for a cursor can be worked with.
+// FuzzCursor checks that every cursor that parses is usable.
 func FuzzCursor(f *testing.F) {
 	one := &changev1.ShardPosition{Shard: proto.String("-80"), Position: proto.String("0-1-5")}
-	text, err := (&cursor{Cursor: &changev1.Cursor{KeyRange: proto.String("-"), Shards: []*changev1.ShardPosition{one}}}).text()
+	text, err := (&cursor{Cursor: &changev1.Cursor{KeyRange: proto.String("-"), Shards: []*changev1.ShardPosition{one}}}).encode()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -84,9 +84,9 @@ func FuzzCursor(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(c.due()) == 0 {
-			t.Fatalf("nothing would ever be read by %v", c.Cursor)
+		if len(c.readable()) == 0 {
+			t.Fatalf("cursor %v has no readable shard", c.Cursor)
 		}
-		c.succeed(c.due()[0], proto.CloneOf(one))
+		c.addSuccessor(c.readable()[0], proto.CloneOf(one))
 	})
 }

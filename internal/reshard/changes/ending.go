@@ -13,52 +13,52 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// ending notices a shard that has ceased to serve without naming its successors, as one does that could not be reached just then. A feed would wait there for ever.
-type ending struct {
+// successorCheck detects a shard that stopped serving without recording its successors, as happens if it was unreachable during the cutover. A feed would otherwise wait on it forever.
+type successorCheck struct {
 	*watch
-	shard  string
-	looked time.Time
-	// before is a position before which it has named them, if it ever does; unknown while it may serve.
-	before gtid.Position
+	shard     string
+	lastCheck time.Time
+	// limit is a position by which the shard has recorded any successors. It is unknown while the shard may still be serving.
+	limit gtid.Position
 }
 
-// passed is an error if a feed that is at a position, and still reads the shard, should have heard of them.
-func (e *ending) passed(ctx context.Context, position string) error {
-	if time.Since(e.looked) < servesEvery {
+// check returns an error if the feed should have seen the successors by the given position.
+func (e *successorCheck) check(ctx context.Context, position string) error {
+	if time.Since(e.lastCheck) < servingCheckInterval {
 		return nil
 	}
-	e.looked = time.Now()
-	if !e.before.Known() {
-		if !e.over(ctx) {
+	e.lastCheck = time.Now()
+	if !e.limit.Known() {
+		if !e.stoppedServing(ctx) {
 			return nil
 		}
-		now, err := e.present(ctx, e.shard)
+		current, err := e.currentPosition(ctx, e.shard)
 		if err == nil {
-			e.before, err = sides.ParsePosition(now.GetPosition())
+			e.limit, err = sides.ParsePosition(current.GetPosition())
 		}
 		if err != nil {
 			return err
 		}
 	}
-	if at, err := gtid.Parse(e.before.Family(), position); err != nil || !at.Contains(e.before).IsTrue() {
+	if at, err := gtid.Parse(e.limit.Flavor(), position); err != nil || !at.Contains(e.limit).IsTrue() {
 		return err
 	}
-	return errcode.New(errcode.RefusedByState, "shard "+e.at.GetKeyspace()+"/"+e.shard+" serves no more, and has not named those that do: begin anew without a cursor")
+	return errcode.New(errcode.RefusedByState, "shard "+e.cursor.GetKeyspace()+"/"+e.shard+" is no longer serving and did not record its successors; restart the feed without a cursor")
 }
 
-// over says that the shard is known not to serve, and that the switch which has brought that about has ended. What is not known now is asked again.
-func (e *ending) over(ctx context.Context) bool {
+// stoppedServing reports whether the shard is known to be non-serving and its cutover has finished. It returns false on errors, so the next check tries again.
+func (e *successorCheck) stoppedServing(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if rec, _, err := e.Rows.Topo.Shard(ctx, e.at.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
+	if rec, _, err := e.Migrate.Topo.Shard(ctx, e.cursor.GetKeyspace(), e.shard); err != nil || rec.GetServing() {
 		return false
 	}
-	all, err := e.Rows.Topo.Movements(ctx)
+	all, err := e.Migrate.Topo.Movements(ctx)
 	for _, m := range all {
-		if !move.Follows([]*reshardv1.Movement{m}, e.at.GetKeyspace(), e.shard) {
+		if !move.IsReshardTarget([]*reshardv1.Movement{m}, e.cursor.GetKeyspace(), e.shard) {
 			continue
 		}
-		if w, _, err := e.Rows.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) && (err != nil || w.GetOperation().GetEndedAt() == nil) {
+		if w, _, err := e.Migrate.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) && (err != nil || w.GetOperation().GetEndedAt() == nil) {
 			return false
 		}
 	}

@@ -18,33 +18,33 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// request is what agents are asked for, without a position.
-func (d Deps) request(ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (*changev1.ReadChangesRequest, error) {
-	database, err := d.Rows.Database(ctx, req.GetKeyspace())
+// agentRequest builds the request for the agents, without a position.
+func (d Deps) agentRequest(ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (*changev1.ReadChangesRequest, error) {
+	database, err := d.Migrate.Database(ctx, req.GetKeyspace())
 	if err != nil {
 		return nil, fmt.Errorf("keyspace %s: %w", req.GetKeyspace(), err)
 	}
 	out := &changev1.ReadChangesRequest{Database: &database, AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name())}
 	for _, t := range req.GetTables() {
 		if slices.ContainsFunc(out.Tables, func(o *changev1.TableFilter) bool { return o.GetName() == t.GetName() }) {
-			return nil, fmt.Errorf("%w: table %s is named twice", topo.ErrInvalid, t.GetName())
+			return nil, fmt.Errorf("%w: table %s is listed twice", topo.ErrInvalid, t.GetName())
 		}
 		out.Tables = append(out.Tables, &changev1.TableFilter{Name: t.Name, Columns: t.GetColumns()})
 	}
-	if req.Cursor == nil && !out.GetAllTables() { // behind a cursor there may be tables and columns that are no more
-		if err := d.exist(ctx, req.GetKeyspace(), out); err != nil {
+	if req.Cursor == nil && !out.GetAllTables() { // a cursor may cover tables and columns that were since dropped
+		if err := d.checkTablesExist(ctx, req.GetKeyspace(), out); err != nil {
 			return nil, err
 		}
 	}
-	if keys.Whole() {
+	if keys.IsComplete() {
 		return out, nil
 	}
-	doc, err := d.Rows.Document(ctx, req.GetKeyspace())
+	doc, err := d.Migrate.VSchemaDocument(ctx, req.GetKeyspace())
 	if err != nil {
 		return nil, err
 	}
 	if !doc.Sharded {
-		return nil, fmt.Errorf("%w: the rows of %s have no keyspace ids, since it is not sharded: leave the key range out", topo.ErrInvalid, req.GetKeyspace())
+		return nil, fmt.Errorf("%w: keyspace %s is not sharded; omit the key range", topo.ErrInvalid, req.GetKeyspace())
 	}
 	if out.GetAllTables() {
 		for name := range doc.Tables {
@@ -52,28 +52,28 @@ func (d Deps) request(ctx context.Context, req *controlv1.WatchChangesRequest, k
 		}
 	}
 	for _, t := range out.Tables {
-		t.Placement = moves.PlacedBy(doc, t.GetName())
+		t.Placement = moves.PrimaryVindex(doc, t.GetName())
 	}
 	return out, nil
 }
 
-// exist refuses tables and columns that a keyspace does not have: nothing would ever come of them.
-func (d Deps) exist(ctx context.Context, keyspace string, want *changev1.ReadChangesRequest) error {
-	names, err := d.serving(ctx, keyspace, vindex.KeyRange{})
+// checkTablesExist rejects tables and columns that the keyspace does not have, since they would never produce changes.
+func (d Deps) checkTablesExist(ctx context.Context, keyspace string, req *changev1.ReadChangesRequest) error {
+	names, err := d.servingShards(ctx, keyspace, vindex.KeyRange{})
 	if err != nil {
 		return err
 	}
-	p, err := servers.Find(ctx, d.Rows.Topo, keyspace, names[0])
+	p, err := servers.FindPrimary(ctx, d.Migrate.Topo, keyspace, names[0])
 	if err != nil {
 		return err
 	}
-	conn, err := servers.Dial(ctx, p.Tablet, d.Rows.Login)
+	conn, err := servers.Dial(ctx, p.Tablet, d.Migrate.Login)
 	if err != nil {
-		return fmt.Errorf("the server of %s: %w", p.Path(), err)
+		return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 	}
 	defer conn.Close()
-	for _, t := range want.GetTables() {
-		list, err := diff.Tables(ctx, conn, want.GetDatabase(), []string{t.GetName()})
+	for _, t := range req.GetTables() {
+		list, err := diff.Tables(ctx, conn, req.GetDatabase(), []string{t.GetName()})
 		if err != nil && !errors.Is(err, diff.ErrNoTable) {
 			return err
 		}
@@ -81,7 +81,7 @@ func (d Deps) exist(ctx context.Context, keyspace string, want *changev1.ReadCha
 		if at < 0 {
 			return fmt.Errorf("%w: keyspace %s has no table %s", topo.ErrInvalid, keyspace, t.GetName())
 		}
-		if _, err := list[at].Pick(t.GetColumns()); err != nil {
+		if _, err := list[at].Project(t.GetColumns()); err != nil {
 			return fmt.Errorf("%w: %w", topo.ErrInvalid, err)
 		}
 	}

@@ -1,8 +1,6 @@
-// Package leftovers finds what workflows that move rows have left behind, in the topology and on the servers of all shards, and can remove it. Usually there is nothing: workflows
-// clean up after themselves, and agents after workflows that could not.
+// Package orphans finds objects that data movement workflows left behind in the topology and on the primaries. Normally there are none: workflows clean up after themselves, and agents finish the cleanups that workflows could not.
 //
-// It changes nothing on servers: their agents do, who look under a lock whether a workflow wants it by then. In the topology it removes nothing that an open workflow owns. Tables and
-// rows it only names.
+// The package can remove topology records that no open workflow owns. It leaves objects on servers to the agents, which recheck under a lock that no workflow needs them. Tables are only reported.
 package leftovers
 
 import (
@@ -29,74 +27,74 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Kinds of what is found.
+// Kinds of orphans.
 const (
-	// Movement is one without its workflow, Debt what an agent is still to remove, Stream one that nobody owns.
-	Movement, Debt, Stream = "movement", "debt", "stream"
-	// ClosedTable takes no writes although it should, Door is the same of a whole shard, or a shard that lets applications in although it does not serve.
-	ClosedTable, Door = "closed_table", "door"
-	// KeptTables are where no statement of applications finds them, and belong to no workflow.
+	// Movement is a movement without a workflow. PendingCleanup is work left to an agent. Stream is a stream without a movement.
+	Movement, PendingCleanup, Stream = "movement", "debt", "stream"
+	// BlockedTable is a table with a stale write block. AccountLock is a serving shard whose application account is locked, or a non-serving shard whose account is unlocked.
+	BlockedTable, AccountLock = "closed_table", "door"
+	// KeptTables are tables that no application query can reach and that no workflow owns.
 	KeptTables = "kept_tables"
-	// Rule is a routing rule that leads to a table that is not there.
+	// Rule is a routing rule that points to a missing table.
 	Rule = "routing_rule"
 )
 
 const (
-	// atOnce is how many shards are asked at the same time, askTime what one of them may take.
-	atOnce, askTime = 16, 10 * time.Second
-	// closing is for how long a table is closed at most while a switch is under way.
-	closing = 10 * time.Second
+	// maxConcurrentShards limits how many shards are checked at once. shardTimeout limits the check of one shard.
+	maxConcurrentShards, shardTimeout = 16, 10 * time.Second
+	// maxCutoverBlock is the longest time for which a running cutover blocks a table.
+	maxCutoverBlock = 10 * time.Second
 )
 
-// Leftover is something that was found.
-type Leftover struct {
+// Orphan describes one orphaned object.
+type Orphan struct {
 	Kind string
 	// Where is KEYSPACE/SHARD, or "topology".
 	Where, What string
-	// Cure says in words what removes it.
-	Cure string
-	// Remove removes it; nil if that is a person's to do, or happens by itself. What was found may have changed by then, so it looks again.
+	// Hint explains how the object gets removed.
+	Hint string
+	// Remove rechecks the object and removes it. It is nil if removal is automatic or requires the operator.
 	Remove func(ctx context.Context) error
 }
 
-// finder is one search.
+// finder holds the state of one call to Find.
 type finder struct {
 	moves.Deps
 	movements []*reshardv1.Movement
 
 	mu sync.Mutex
-	// tables are the names of those on serving shards, by keyspace.
+	// tables lists the tables on serving shards, by keyspace.
 	tables  map[string][]string
-	found   []Leftover
+	found   []Orphan
 	unknown []string
 }
 
-func (f *finder) add(l Leftover) {
+func (f *finder) add(o Orphan) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.found = append(f.found, l)
+	f.found = append(f.found, o)
 }
 
-// Find looks everywhere. unknown are the shards that could not be asked, and why.
-func Find(ctx context.Context, d moves.Deps) (found []Leftover, unknown []string, err error) {
+// Find checks the topology and all shards. unknown lists the shards that could not be checked, with the reason.
+func Find(ctx context.Context, d moves.Deps) (found []Orphan, unknown []string, err error) {
 	f := &finder{Deps: d, tables: map[string][]string{}}
 	if f.movements, err = d.Topo.Movements(ctx); err != nil {
 		return nil, nil, err
 	}
-	// Asked for after the movements: a workflow is there before what it moves, and goes after it.
+	// Read the workflows after the movements. A workflow is created before its movement and ends after it.
 	open, err := d.Topo.OpenWorkflows(ctx, "")
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, m := range f.movements {
-		f.movement(m, slices.ContainsFunc(open, func(w topo.WorkflowEntry) bool { return w.Record.GetId() == m.GetWorkflow() }))
+		f.checkMovement(m, slices.ContainsFunc(open, func(w topo.WorkflowEntry) bool { return w.Record.GetId() == m.GetWorkflow() }))
 	}
 	keyspaces, err := d.Topo.Keyspaces(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	var g errgroup.Group
-	g.SetLimit(atOnce)
+	g.SetLimit(maxConcurrentShards)
 	for _, k := range keyspaces {
 		shards, err := d.Topo.Shards(ctx, k)
 		if err != nil {
@@ -104,12 +102,12 @@ func Find(ctx context.Context, d moves.Deps) (found []Leftover, unknown []string
 		}
 		for _, s := range shards {
 			if s.GetPrimary() == "" {
-				continue // nobody has written there yet
+				continue // the shard has never been written to
 			}
 			g.Go(func() error {
-				ctx, cancel := context.WithTimeout(ctx, askTime)
+				ctx, cancel := context.WithTimeout(ctx, shardTimeout)
 				defer cancel()
-				if err := f.shard(ctx, k, s.GetName()); err != nil {
+				if err := f.checkShard(ctx, k, s.GetName()); err != nil {
 					f.mu.Lock()
 					defer f.mu.Unlock()
 					f.unknown = append(f.unknown, fmt.Sprintf("%s/%s: %v", k, s.GetName(), err))
@@ -118,30 +116,30 @@ func Find(ctx context.Context, d moves.Deps) (found []Leftover, unknown []string
 			})
 		}
 	}
-	_ = g.Wait() // each has noted its own error
-	if err := f.routed(ctx, keyspaces); err != nil {
+	_ = g.Wait() // errors are collected in f.unknown
+	if err := f.checkRoutingRules(ctx, keyspaces); err != nil {
 		return nil, nil, err
 	}
-	slices.SortFunc(f.found, func(a, b Leftover) int { return strings.Compare(a.Where+a.Kind+a.What, b.Where+b.Kind+b.What) })
+	slices.SortFunc(f.found, func(a, b Orphan) int { return strings.Compare(a.Where+a.Kind+a.What, b.Where+b.Kind+b.What) })
 	slices.Sort(f.unknown)
 	return f.found, f.unknown, nil
 }
 
-// movement looks at one: it must have a workflow, or debts.
-func (f *finder) movement(m *reshardv1.Movement, owned bool) {
+// checkMovement reports the pending cleanups of a movement, or the movement itself if it has no workflow.
+func (f *finder) checkMovement(m *reshardv1.Movement, owned bool) {
 	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
 		for _, d := range m.GetDebts() {
 			if len(d.GetIndex()) > 0 {
-				f.add(Leftover{
-					Kind: Debt, Where: d.GetKeyspace() + "/" + d.GetShard(), What: fmt.Sprintf("the tables %v, which workflow %s left there, may lack indexes", d.GetIndex(), m.GetWorkflow()),
-					Cure: "the shard's agent makes them once it runs and reigns, which takes as long as the tables are large. If it says in its log that the server refuses one, drop the table or make another index",
+				f.add(Orphan{
+					Kind: PendingCleanup, Where: d.GetKeyspace() + "/" + d.GetShard(), What: fmt.Sprintf("tables %v, left by workflow %s, may lack indexes", d.GetIndex(), m.GetWorkflow()),
+					Hint: "the agent of the shard's primary builds them once it is running, which can take long for large tables; if its log shows that the server rejects an index, drop the table or create a different index",
 				})
 				continue
 			}
-			f.add(Leftover{
-				Kind: Debt, Where: d.GetKeyspace() + "/" + d.GetShard(), What: fmt.Sprintf("workflow %s left streams and the tables %v there", m.GetWorkflow(), slices.Concat(d.GetDrop(), d.GetEmpty())),
-				Cure:   "the shard's agent removes them within moments once it runs and reigns, but for tables that are newer. If the shard never comes back, `pelorus shard delete` forgets them",
-				Remove: func(ctx context.Context) error { return f.settle(ctx, m, d) },
+			f.add(Orphan{
+				Kind: PendingCleanup, Where: d.GetKeyspace() + "/" + d.GetShard(), What: fmt.Sprintf("workflow %s left streams and tables %v on this shard", m.GetWorkflow(), slices.Concat(d.GetDrop(), d.GetEmpty())),
+				Hint:   "the agent of the shard's primary removes them shortly after it starts, except for tables created since; if the shard is permanently lost, `pelorus shard delete` discards the cleanup",
+				Remove: func(ctx context.Context) error { return f.discardPendingCleanup(ctx, m, d) },
 			})
 		}
 		return
@@ -149,52 +147,52 @@ func (f *finder) movement(m *reshardv1.Movement, owned bool) {
 	if owned {
 		return
 	}
-	f.add(Leftover{
-		Kind: Movement, Where: "topology", What: fmt.Sprintf("%s moves rows from %d shards to %d, and there is no such workflow", m.GetWorkflow(), len(m.GetSources()), len(m.GetTargets())),
-		Cure: "`pelorus workflow doctor --fix` stops it; the tables stay where they are", Remove: func(ctx context.Context) error { return f.end(ctx, m) },
+	f.add(Orphan{
+		Kind: Movement, Where: "topology", What: fmt.Sprintf("movement %s from %d shards to %d has no workflow", m.GetWorkflow(), len(m.GetSources()), len(m.GetTargets())),
+		Hint: "run `pelorus workflow doctor --fix` to stop it; the tables are kept", Remove: func(ctx context.Context) error { return f.deleteMovement(ctx, m) },
 	})
 }
 
-// settle forgets a debt whose agent has had its time: what it has left are tables that may be somebody's.
-func (f *finder) settle(ctx context.Context, m *reshardv1.Movement, d *reshardv1.Debt) error {
-	p, err := servers.Find(ctx, f.Topo, d.GetKeyspace(), d.GetShard())
+// discardPendingCleanup drops a pending cleanup after the agent has had time to perform it. Any tables that remain may belong to an application.
+func (f *finder) discardPendingCleanup(ctx context.Context, m *reshardv1.Movement, d *reshardv1.Debt) error {
+	p, err := servers.FindPrimary(ctx, f.Topo, d.GetKeyspace(), d.GetShard())
 	if err != nil {
 		return err
 	}
 	if _, err := f.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err != nil {
-		return fmt.Errorf("its agent does not run: %w", err)
+		return fmt.Errorf("the shard's agent is unreachable: %w", err)
 	}
 	if time.Since(d.GetSince().AsTime()) < time.Minute {
-		return errors.New("its agent gets a minute for that")
+		return errors.New("the shard's agent has one minute to clean up; retry later")
 	}
-	now, _, err := f.Topo.Movement(ctx, m.GetWorkflow())
-	if errors.Is(err, topo.ErrNotFound) || err == nil && now.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
-		return nil // it was paid meanwhile, and another workflow may have the name
+	current, _, err := f.Topo.Movement(ctx, m.GetWorkflow())
+	if errors.Is(err, topo.ErrNotFound) || err == nil && current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+		return nil // already done, and a new workflow may have reused the name
 	}
 	if err != nil {
 		return err
 	}
-	return f.Topo.SettleDebt(ctx, m.GetWorkflow(), d.GetKeyspace(), d.GetShard())
+	return f.Topo.RemovePendingCleanup(ctx, m.GetWorkflow(), d.GetKeyspace(), d.GetShard())
 }
 
-// end stops a movement that nobody owns. Its streams are strays then, which agents remove.
-func (f *finder) end(ctx context.Context, m *reshardv1.Movement) error {
-	now, rev, err := f.Topo.Movement(ctx, m.GetWorkflow())
+// deleteMovement deletes a movement that has no workflow. The agents then remove its orphaned streams.
+func (f *finder) deleteMovement(ctx context.Context, m *reshardv1.Movement) error {
+	current, rev, err := f.Topo.Movement(ctx, m.GetWorkflow())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if _, _, err := f.Topo.Workflow(ctx, now.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) {
-		return errors.Join(err, errors.New("there is a workflow of this name by now"))
+	if _, _, err := f.Topo.Workflow(ctx, current.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) {
+		return errors.Join(err, errors.New("a workflow with this name now exists"))
 	}
-	return f.Topo.DeleteMovement(ctx, now.GetWorkflow(), rev)
+	return f.Topo.DeleteMovement(ctx, current.GetWorkflow(), rev)
 }
 
-// shard looks at the primary of one.
-func (f *finder) shard(ctx context.Context, keyspace, shard string) error {
-	p, err := servers.Find(ctx, f.Topo, keyspace, shard)
+// checkShard checks the primary of one shard.
+func (f *finder) checkShard(ctx context.Context, keyspace, shard string) error {
+	p, err := servers.FindPrimary(ctx, f.Topo, keyspace, shard)
 	if err != nil {
 		return err
 	}
@@ -203,18 +201,18 @@ func (f *finder) shard(ctx context.Context, keyspace, shard string) error {
 		return err
 	}
 	defer conn.Close()
-	return errors.Join(f.streams(ctx, p, conn), f.closed(ctx, p, conn), f.kept(ctx, p, conn), f.door(ctx, p))
+	return errors.Join(f.checkStreams(ctx, p, conn), f.checkWriteBlocks(ctx, p, conn), f.checkKeptTables(ctx, p, conn), f.checkAccountLock(ctx, p))
 }
 
-// streams finds those that a shard remembers and no movement has. A movement is known before its streams are made, so it is asked for after them.
-func (f *finder) streams(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx, move.ListStreams())
+// checkStreams finds streams that belong to no movement. It reads the movements after the streams, because a movement is created before its streams.
+func (f *finder) checkStreams(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {
 		return err
 	}
 	for _, r := range rows {
 		id := r[0].String()
-		workflow, leg, ok := move.ParseStreamID(id)
+		workflow, generation, ok := move.ParseStreamID(id)
 		if !ok {
 			continue
 		}
@@ -222,17 +220,17 @@ func (f *finder) streams(ctx context.Context, p *servers.Primary, conn *client.C
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
-		if err == nil && m.GetLeg() <= leg {
+		if err == nil && m.GetLeg() <= generation {
 			continue
 		}
-		f.add(Leftover{Kind: Stream, Where: p.Path(), What: "the stream " + id + " belongs to no workflow", Cure: "the shard's agent removes it within moments"})
+		f.add(Orphan{Kind: Stream, Where: p.Path(), What: "the stream " + id + " belongs to no workflow", Hint: "the shard's agent will remove it shortly"})
 	}
 	return nil
 }
 
-// closed finds tables that take no writes although no other keyspace serves them.
-func (f *finder) closed(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
-	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
+// checkWriteBlocks finds tables that reject writes although no other keyspace serves them.
+func (f *finder) checkWriteBlocks(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
+	_, rows, err := conn.QueryAll(ctx, gate.ListWriteBlocksSQL())
 	if err != nil || len(rows) == 0 {
 		return err
 	}
@@ -246,18 +244,18 @@ func (f *finder) closed(ctx context.Context, p *servers.Primary, conn *client.Co
 		if err != nil {
 			return err
 		}
-		if seconds < closing || move.Closed(list, p.Shard.GetKeyspace(), p.Shard.GetName(), database, table) {
+		if seconds < maxCutoverBlock || move.RequiresWriteBlock(list, p.Shard.GetKeyspace(), p.Shard.GetName(), database, table) {
 			continue
 		}
-		f.add(Leftover{
-			Kind: ClosedTable, Where: p.Path(), What: fmt.Sprintf("table %s.%s takes no writes, and no workflow wants that", database, table), Cure: "the shard's agent opens it within moments",
+		f.add(Orphan{
+			Kind: BlockedTable, Where: p.Path(), What: fmt.Sprintf("table %s.%s has a write block that no workflow requires", database, table), Hint: "the shard's agent will remove the block shortly",
 		})
 	}
 	return nil
 }
 
-// kept finds tables on a shard that does not serve, and notes those of one that does.
-func (f *finder) kept(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
+// checkKeptTables reports the tables of a non-serving shard, and records those of a serving shard in f.tables.
+func (f *finder) checkKeptTables(ctx context.Context, p *servers.Primary, conn *client.Conn) error {
 	owned := slices.ContainsFunc(f.movements, func(m *reshardv1.Movement) bool {
 		return slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool {
 			return e.GetKeyspace() == p.Shard.GetKeyspace() && e.GetShard() == p.Shard.GetName()
@@ -267,7 +265,7 @@ func (f *finder) kept(ctx context.Context, p *servers.Primary, conn *client.Conn
 	if !serves && (owned || p.Shard.GetReads() != nil) {
 		return nil
 	}
-	if serves { // a rule may lead to a view
+	if serves { // a rule may point to a view
 		only = ""
 	}
 	database, err := f.Database(ctx, p.Shard.GetKeyspace())
@@ -288,15 +286,15 @@ func (f *finder) kept(ctx context.Context, p *servers.Primary, conn *client.Conn
 		f.tables[p.Shard.GetKeyspace()] = append(f.tables[p.Shard.GetKeyspace()], names...)
 		return nil
 	}
-	f.add(Leftover{
-		Kind: KeptTables, Where: p.Path(), What: fmt.Sprintf("the shard does not serve, and has the tables %.300s", strings.Join(names, ", ")),
-		Cure: "they were kept by --keep-data, or made by a person: drop them there if nobody needs them, or `pelorus shard delete` the shard",
+	f.add(Orphan{
+		Kind: KeptTables, Where: p.Path(), What: fmt.Sprintf("the shard is not serving but has tables %.300s", strings.Join(names, ", ")),
+		Hint: "they were kept by --keep-data or created manually; if they are not needed, drop them or remove the shard with `pelorus shard delete`",
 	})
 	return nil
 }
 
-// routed finds routing rules that lead to no table, and tables on serving shards that rules lead past, or that only a materialized query had a use for. What is being moved is left alone.
-func (f *finder) routed(ctx context.Context, keyspaces []string) error {
+// checkRoutingRules finds routing rules that point to missing tables, tables that a rule hides, and staging tables of former materialize workflows. It ignores tables that are being moved.
+func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) error {
 	moving, err := f.Topo.Movements(ctx) // before the rules, which a workflow removes first
 	if err != nil {
 		return err
@@ -312,7 +310,7 @@ func (f *finder) routed(ctx context.Context, keyspaces []string) error {
 	}
 	rules, err := vschema.ParseRules(rec.GetJson())
 	if err != nil {
-		return fmt.Errorf("the routing rules: %w", err)
+		return fmt.Errorf("parse routing rules: %w", err)
 	}
 	used := map[string]bool{}
 	for _, r := range rules.Rules {
@@ -322,32 +320,32 @@ func (f *finder) routed(ctx context.Context, keyspaces []string) error {
 	}
 	for _, r := range rules.Rules {
 		if len(r.ToTables) != 1 {
-			continue // it is for a keyspace, or closes a table
+			continue // a keyspace rule, or a rule that denies a table
 		}
 		from, to := strings.ReplaceAll(r.FromTable, "`", ""), strings.ReplaceAll(r.ToTables[0], "`", "")
 		keyspace, table, _ := strings.Cut(to, ".")
 		if moved(table) {
 			continue
 		}
-		if f.lacks(keyspace, table) || !slices.Contains(keyspaces, keyspace) {
-			f.add(Leftover{
-				Kind: Rule, Where: "topology", What: fmt.Sprintf("the routing rule for %s leads to %s, which is not there", r.FromTable, to),
-				Cure: "take it out: `pelorus routing-rules show`, and then `apply`",
+		if f.tableMissing(keyspace, table) || !slices.Contains(keyspaces, keyspace) {
+			f.add(Orphan{
+				Kind: Rule, Where: "topology", What: fmt.Sprintf("the routing rule for %s points to %s, which does not exist", r.FromTable, to),
+				Hint: "remove the rule with `pelorus routing-rules show` and `apply`",
 			})
 		}
 		if at, name, _ := strings.Cut(from, "."); !used[from] && slices.Contains(f.tables[at], name) {
-			f.add(Leftover{
-				Kind: KeptTables, Where: at, What: fmt.Sprintf("the shards have a table %s, and a routing rule leads statements for it to %s", name, to),
-				Cure: "it was kept by --keep-data, or a workflow is gone: drop it on the shards' primaries if nobody needs it. Leave the rule: what is written now is in the other table",
+			f.add(Orphan{
+				Kind: KeptTables, Where: at, What: fmt.Sprintf("table %s exists, but a routing rule sends its queries to %s", name, to),
+				Hint: "it was kept by --keep-data or left by a deleted workflow; if it is not needed, drop it on the primaries, but keep the rule, because current data is in the other table",
 			})
 		}
 	}
 	for keyspace, names := range f.tables {
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
-			if strings.HasPrefix(name, move.CopiedPrefix) && !moved(name) {
-				f.add(Leftover{
-					Kind: KeptTables, Where: keyspace, What: fmt.Sprintf("the shards have a table %s, from which no workflow makes a result any more", name), Cure: "drop it on the shards' primaries",
+			if strings.HasPrefix(name, move.StagingTablePrefix) && !moved(name) {
+				f.add(Orphan{
+					Kind: KeptTables, Where: keyspace, What: fmt.Sprintf("staging table %s belongs to no materialize workflow", name), Hint: "drop it on the shards' primaries",
 				})
 			}
 		}
@@ -355,24 +353,24 @@ func (f *finder) routed(ctx context.Context, keyspaces []string) error {
 	return nil
 }
 
-// lacks says whether a keyspace certainly has no such table: all its shards have answered.
-func (f *finder) lacks(keyspace, table string) bool {
-	names, asked := f.tables[keyspace]
-	return asked && !slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, table) }) &&
+// tableMissing reports whether a keyspace is known to lack a table, which requires that all of its shards responded.
+func (f *finder) tableMissing(keyspace, table string) bool {
+	names, listed := f.tables[keyspace]
+	return listed && !slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, table) }) &&
 		!slices.ContainsFunc(f.unknown, func(u string) bool { return strings.HasPrefix(u, keyspace+"/") })
 }
 
-// door finds a primary that lets applications in where it should not, or not where it should.
-func (f *finder) door(ctx context.Context, p *servers.Primary) error {
+// checkAccountLock finds a primary whose application account lock does not match the shard's serving state.
+func (f *finder) checkAccountLock(ctx context.Context, p *servers.Primary) error {
 	resp, err := f.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
-		return fmt.Errorf("its agent: %w", err)
+		return fmt.Errorf("read agent status: %w", err)
 	}
 	serves := p.Shard.GetServing()
 	if s := resp.Msg.GetStatus(); s.Closed != nil && s.GetClosed() == serves {
-		f.add(Leftover{
-			Kind: Door, Where: p.Path(), What: fmt.Sprintf("the shard serves: %v, and its primary %s keeps applications out: %v", serves, p.Tablet.GetAlias(), s.GetClosed()),
-			Cure: "the agent sets it right within a second; if it stays so, see the agent's log",
+		f.add(Orphan{
+			Kind: AccountLock, Where: p.Path(), What: fmt.Sprintf("shard serving: %v, but application account on primary %s locked: %v", serves, p.Tablet.GetAlias(), s.GetClosed()),
+			Hint: "the agent corrects this within a second; if it persists, check the agent's log",
 		})
 	}
 	return nil

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestRouted: what rules lead past, and rules that lead nowhere, are found, unless a workflow is at it or a shard has not answered.
-func TestRouted(t *testing.T) {
+// TestCheckRoutingRules checks that hidden tables and dangling rules are reported, unless a workflow is moving the table or a shard is unreachable.
+func TestCheckRoutingRules(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
 	tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
@@ -26,13 +26,13 @@ func TestRouted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	look := func() (out []string) {
+	find := func() (out []string) {
 		t.Helper()
 		f := &finder{
-			Deps: moves.Deps{Topo: tp}, unknown: []string{"away/80-: it does not answer"},
+			Deps: moves.Deps{Topo: tp}, unknown: []string{"away/80-: unreachable"},
 			tables: map[string][]string{"main": {"item", "other"}, "shop": {"item", "_rows_of_sums", "item", "_rows_of_sums"}, "away": {"near"}},
 		}
-		if err := f.routed(t.Context(), []string{"away", "main", "shop"}); err != nil {
+		if err := f.checkRoutingRules(t.Context(), []string{"away", "main", "shop"}); err != nil {
 			t.Fatal(err)
 		}
 		for _, l := range f.found {
@@ -40,25 +40,25 @@ func TestRouted(t *testing.T) {
 		}
 		return out
 	}
-	lost := []string{
-		"topology routing_rule: the routing rule for old leads to main.old, which is not there", "topology routing_rule: the routing rule for lost leads to gone.lost, which is not there",
+	dangling := []string{
+		"topology routing_rule: the routing rule for old points to main.old, which does not exist", "topology routing_rule: the routing rule for lost points to gone.lost, which does not exist",
 	}
-	left := []string{
-		"main kept_tables: the shards have a table item, and a routing rule leads statements for it to shop.item", lost[0], lost[1],
-		"shop kept_tables: the shards have a table _rows_of_sums, from which no workflow makes a result any more",
+	all := []string{
+		"main kept_tables: table item exists, but a routing rule sends its queries to shop.item", dangling[0], dangling[1],
+		"shop kept_tables: staging table _rows_of_sums belongs to no materialize workflow",
 	}
-	if got := look(); !slices.Equal(got, left) {
-		t.Errorf("found %q\nwant %q", got, left)
+	if got := find(); !slices.Equal(got, all) {
+		t.Errorf("found %q\nwant %q", got, all)
 	}
-	since, err := tp.Announced(t.Context())
+	since, err := tp.LastMovementRevision(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = tp.AnnounceMovement(t.Context(), &reshardv1.Movement{Workflow: proto.String("shop.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("item")}, {Name: proto.String("n"), Into: proto.String("_rows_of_sums")}}}, since)
+	err = tp.CreateMovement(t.Context(), &reshardv1.Movement{Workflow: proto.String("shop.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("item")}, {Name: proto.String("n"), Into: proto.String("_rows_of_sums")}}}, since)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := look(); !slices.Equal(got, lost) {
-		t.Errorf("of what is being moved it finds %q\nwant %q", got, lost)
+	if got := find(); !slices.Equal(got, dangling) {
+		t.Errorf("during a movement: found %q\nwant %q", got, dangling)
 	}
 }

@@ -1,8 +1,6 @@
-// Package materialize is a kind of workflow: it keeps a table up to date with what a query of one table in another keyspace returns, also sums and counts over groups, until it is
-// cancelled. The steps are those of package moves.
+// Package materialize implements the workflow that maintains the result of a query on one table of another keyspace, until it is canceled. The query can include grouped sums and counts. The common steps are in package migrate.
 //
-// The rows are copied and followed as they are, into a table of its own on the target, and triggers there turn them into the result: in the same transaction, so that it is
-// right at every moment, whoever dies. It never writes to the source.
+// The source rows are copied and replicated unchanged into a staging table on the target. Triggers on that table update the result in the same transaction, so the result stays consistent through crashes. The workflow never writes to the source.
 package materialize
 
 import (
@@ -32,10 +30,10 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Kind is the kind's name.
+// Kind is the name of the workflow kind.
 const Kind = "materialize"
 
-// Kinds returns the kind.
+// Kinds returns the materialize workflow kind.
 func Kinds(d moves.Deps) []run.Kind { return []run.Kind{kind{d}} }
 
 type kind struct{ moves.Deps }
@@ -51,24 +49,24 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	switch name {
 	case moves.Switch, moves.Reverse, moves.Complete:
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "it keeps a table up to date and moves none: `cancel` ends it, with --keep-data the table stays")
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a materialize workflow has no traffic to switch; end it with `cancel`, adding --keep-data to keep the table")
 	}
 	v, err := parseView(spec.GetQuery())
 	if err != nil {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, err.Error())
 	}
 	if spec.GetSource() == spec.GetTarget() || len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "name two keyspaces whose shards serve")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "source and target must be different keyspaces with serving shards")
 	}
 	if err := topo.ValidateKeyspaceName(spec.GetInto()); err != nil {
-		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the name of the table: "+err.Error())
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "invalid table name: "+err.Error())
 	}
-	j := &job{Job: &moves.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, Fresh: true}, spec: spec, view: v}
-	j.Front, j.Owes = j, j.owes
+	j := &job{Job: &moves.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true}, spec: spec, view: v}
+	j.Switcher, j.ExtraCleanupTables = j, j.extraCleanupTables
 	return j.Job.Operation(w, name, args)
 }
 
-// job is one operation.
+// job holds the state of one operation.
 type job struct {
 	*moves.Job
 	spec *reshardv1.MaterializeSpec
@@ -76,47 +74,47 @@ type job struct {
 }
 
 func refused(format string, args ...any) error {
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
 }
 
-// Plan implements moves.Front.
+// Plan implements migrate.TrafficSwitcher.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
-	sources, err := j.Side(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
+	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
 	if err != nil {
 		return nil, err
 	}
-	targets, err := j.Side(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
+	targets, err := j.Primaries(ctx, j.spec.GetTarget(), j.spec.GetTargetShards(), true)
 	if err != nil {
 		return nil, err
 	}
-	if err := j.Able(ctx, sources, targets, []string{j.view.table}); err != nil {
+	if err := j.CheckTablets(ctx, sources, targets, []string{j.view.table}); err != nil {
 		return nil, err
 	}
 	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed, Priority: j.spec.Priority}
-	if m.Sources, err = j.Ends(ctx, sources); err != nil {
+	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err
 	}
-	if m.Targets, err = j.Ends(ctx, targets); err != nil {
+	if m.Targets, err = j.MovementEnds(ctx, targets); err != nil {
 		return nil, err
 	}
-	from, err := j.Document(ctx, j.spec.GetSource())
+	from, err := j.VSchemaDocument(ctx, j.spec.GetSource())
 	if err != nil {
 		return nil, err
 	}
-	to, err := j.Document(ctx, j.spec.GetTarget())
+	to, err := j.VSchemaDocument(ctx, j.spec.GetTarget())
 	if err != nil {
 		return nil, err
 	}
-	t, err := j.table(ctx, sources[0], m.GetSources()[0].GetDatabase())
+	t, err := j.sourceTable(ctx, sources[0], m.GetSources()[0].GetDatabase())
 	if err != nil {
 		return nil, err
 	}
-	if err := j.distinct(ctx, sources[0], m.GetSources()[0].GetDatabase(), t, from); err != nil {
+	if err := j.checkKeysUnique(ctx, sources[0], m.GetSources()[0].GetDatabase(), t, from); err != nil {
 		return nil, err
 	}
-	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.CopiedPrefix + j.spec.GetInto())}
+	moved := &reshardv1.MovedTable{Name: &t.Name, Into: proto.String(move.StagingTablePrefix + j.spec.GetInto())}
 	if moved.OnSources, err = moves.Placement(t, j.spec.GetSource(), from); err == nil {
-		moved.OnTargets, err = moves.PlacementAs(t, j.spec.GetInto(), j.view.sourceOf, j.spec.GetTarget(), to)
+		moved.OnTargets, err = moves.PlacementAs(t, j.spec.GetInto(), j.view.sourceColumn, j.spec.GetTarget(), to)
 	}
 	if err != nil {
 		return nil, refused("%v", err)
@@ -125,8 +123,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	return m, nil
 }
 
-// table describes the table that is selected from.
-func (j *job) table(ctx context.Context, p *servers.Primary, database string) (*move.Table, error) {
+// sourceTable loads the table that the query selects from and validates the query against it.
+func (j *job) sourceTable(ctx context.Context, p *servers.Primary, database string) (*move.Table, error) {
 	conn, err := servers.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
@@ -139,11 +137,11 @@ func (j *job) table(ctx context.Context, p *servers.Primary, database string) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := movable.Followable(ctx, conn, database, []string{j.view.table}); err != nil {
+	if err := movable.CheckStreamable(ctx, conn, database, []string{j.view.table}); err != nil {
 		return nil, err
 	}
 	if err = j.view.check(list[0]); err == nil {
-		_, err = j.view.define("t", "t", list[0].Key())
+		_, err = j.view.createTableSQL("t", "t", list[0].KeyColumns())
 	}
 	if err != nil {
 		return nil, refused("%v", err)
@@ -151,8 +149,8 @@ func (j *job) table(ctx context.Context, p *servers.Primary, database string) (*
 	return list[0], nil
 }
 
-// distinct refuses rows to which several shards give the same key: the copy has room for one of them.
-func (j *job) distinct(ctx context.Context, p *servers.Primary, database string, t *move.Table, doc *vschema.Document) error {
+// checkKeysUnique rejects a table for which several source shards can generate the same key. The staging table could hold only one of those rows.
+func (j *job) checkKeysUnique(ctx context.Context, p *servers.Primary, database string, t *move.Table, doc *vschema.Document) error {
 	if len(j.spec.GetSourceShards()) < 2 || doc.Tables[t.Name].AutoIncrement != nil || doc.Tables[t.Name].Type == vschema.TypeReference {
 		return nil
 	}
@@ -166,105 +164,105 @@ func (j *job) distinct(ctx context.Context, p *servers.Primary, database string,
 		return err
 	}
 	for _, r := range rows {
-		if key := t.Key(); len(key) == 1 && strings.EqualFold(key[0], r[0].String()) {
-			return refused("each shard counts column %s of table %s by itself, so that rows may have the same key: give the table an `auto_increment` with a sequence in the vschema of %s", r[0], t.Name, j.spec.GetSource())
+		if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], r[0].String()) {
+			return refused("column %s of table %s is AUTO_INCREMENT on each shard, so keys can collide; give the table an `auto_increment` with a sequence in the vschema of %s", r[0], t.Name, j.spec.GetSource())
 		}
 	}
 	return nil
 }
 
-// owes are the tables that are left on a target which can't be reached, besides those that were copied.
-func (j *job) owes(w *run.Work, shard string, keepData bool) []string {
+// extraCleanupTables returns the additional tables that the agent of an unreachable target must drop.
+func (j *job) extraCleanupTables(w *run.Work, shard string, keepData bool) []string {
 	if keepData {
-		return []string{move.CopiedPrefix + j.spec.GetInto()}
+		return []string{move.StagingTablePrefix + j.spec.GetInto()}
 	}
-	if _, mine := w.Facts().Text(factMade + shard); mine {
+	if _, created := w.Facts().Text(factResultCreated + shard); created {
 		return []string{j.spec.GetInto()}
 	}
 	return nil
 }
 
-// Locks implements moves.Front.
+// Locks implements migrate.TrafficSwitcher.
 func (*job) Locks() []string { return nil }
 
-// errOnlyCopies is for what such a workflow has no operation for.
-var errOnlyCopies = run.NeverHeals(errors.New("the source serves its own tables"))
+// errNoCutover is returned by the cutover methods, which this workflow never uses.
+var errNoCutover = run.Permanent(errors.New("a materialize workflow cannot switch traffic"))
 
-// Look implements moves.Front.
-func (*job) Look(context.Context, *run.Work, *reshardv1.Movement) error { return errOnlyCopies }
+// Precheck implements migrate.TrafficSwitcher.
+func (*job) Precheck(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
 
-// Close implements moves.Front.
-func (*job) Close(context.Context, *run.Work, *reshardv1.Movement) error { return errOnlyCopies }
+// StopWrites implements migrate.TrafficSwitcher.
+func (*job) StopWrites(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
 
-// Reopen implements moves.Front.
-func (*job) Reopen(context.Context, *run.Work, *reshardv1.Movement) error { return errOnlyCopies }
+// ResumeWrites implements migrate.TrafficSwitcher.
+func (*job) ResumeWrites(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
 
-// Opened implements moves.Front.
-func (*job) Opened(context.Context, *run.Work, *reshardv1.Movement) error { return errOnlyCopies }
+// WaitWritable implements migrate.TrafficSwitcher.
+func (*job) WaitWritable(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
 
-// Lead implements moves.Front: statements go where they went.
-func (*job) Lead(context.Context, *run.Work, *reshardv1.Movement, []topov1.TabletType, bool) (topo.Change, error) {
+// RoutingChange implements migrate.TrafficSwitcher. Routing never changes.
+func (*job) RoutingChange(context.Context, *run.Work, *reshardv1.Movement, []topov1.TabletType, bool) (topo.Change, error) {
 	return topo.Change{}, nil
 }
 
-// Extend implements moves.Front.
+// Extend implements migrate.TrafficSwitcher.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	switch operation {
 	case run.FirstOperation:
 		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "make streams" })
 		return slices.Insert(steps, at, run.Step{
-			Step: workflow.Step{Name: "make result", Changes: "the targets get the result's table, without rows, and triggers that fill it", Tries: 3},
-			Do:   j.make, Undo: j.drop,
+			Step: workflow.Step{Name: "make result", Changes: "creates the empty result table and its triggers on the targets", Tries: 3},
+			Do:   j.createResult, Undo: j.dropResult,
 		})
 	case run.CancelOperation:
 		return slices.Insert(steps, len(steps)-1, run.Step{
-			Step: workflow.Step{Name: "end result", Changes: "the targets lose the result, or the rows as they were if it is kept"}, Do: j.end,
+			Step: workflow.Step{Name: "end result", Changes: "drops the result table on the targets, or the staging table if the result is kept"}, Do: j.cleanUpOnCancel,
 		})
 	}
 	return steps
 }
 
-// factMade, followed by a shard, says that the result's table there is this workflow's.
-const factMade = "result "
+// factResultCreated, followed by a shard name, records that this workflow created the result table on that shard.
+const factResultCreated = "result "
 
-// make makes the result's table on each target, and what fills it.
-func (j *job) make(ctx context.Context, w *run.Work) error {
+// createResult creates the result table and its triggers on each target.
+func (j *job) createResult(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if err != nil || m == nil {
 		return err // a dry run
 	}
-	source, err := servers.Find(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	source, err := servers.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}
-	t, err := j.table(ctx, source, m.GetSources()[0].GetDatabase())
+	t, err := j.sourceTable(ctx, source, m.GetSources()[0].GetDatabase())
 	if err != nil {
 		return err
 	}
 	name := m.GetTables()[0].GetInto()
-	return j.Each(ctx, w, m.GetTargets(), "make the result's table", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+	return j.Each(ctx, w, m.GetTargets(), "create the result table", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
 		database := m.GetTargets()[at].GetDatabase()
 		result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
-		if _, mine := w.Facts().Text(factMade + p.Shard.GetName()); !mine {
-			there, err := diff.Tables(ctx, conn, database, nil)
+		if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
+			existing, err := diff.Tables(ctx, conn, database, nil)
 			if err != nil {
 				return err
 			}
-			if slices.ContainsFunc(there, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
-				return refused("%s has a table %s already: choose another name", p.Path(), j.spec.GetInto())
+			if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
+				return refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
 			}
-			if err := errors.Join(w.Set(factMade+p.Shard.GetName(), workflow.Text("made")), w.Save(ctx)); err != nil {
+			if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")), w.Save(ctx)); err != nil {
 				return err
 			}
 		}
-		define, err := j.view.define(result, value.Ident(database)+"."+value.Ident(name), t.Key())
+		createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
 		if err != nil {
 			return refused("%v", err)
 		}
-		// Whatever an earlier attempt has left is made anew: no row was copied yet.
-		statements := []string{"DROP TABLE IF EXISTS " + result, define}
-		for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.Key()) {
-			statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerOf(s), s)
+		// Recreate anything left by an earlier attempt. No rows have been copied yet.
+		statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}
+		for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.KeyColumns()) {
+			statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)
 		}
 		for _, s := range statements {
 			if _, err := conn.Exec(ctx, s); err != nil {
@@ -275,34 +273,34 @@ func (j *job) make(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// drop drops the result where it is this workflow's. The triggers go with the table that they belong to.
-func (j *job) drop(ctx context.Context, w *run.Work) error {
-	return j.remove(ctx, w, func(p *servers.Primary) string {
-		if _, mine := w.Facts().Text(factMade + p.Shard.GetName()); mine {
+// dropResult drops the result table where this workflow created it. The triggers are dropped with the staging table.
+func (j *job) dropResult(ctx context.Context, w *run.Work) error {
+	return j.dropOnTargets(ctx, w, func(p *servers.Primary) string {
+		if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); created {
 			return j.spec.GetInto()
 		}
 		return ""
 	})
 }
 
-// end leaves either nothing, or the result alone.
-func (j *job) end(ctx context.Context, w *run.Work) error {
+// cleanUpOnCancel drops the result table or, with keep_data, only the staging table.
+func (j *job) cleanUpOnCancel(ctx context.Context, w *run.Work) error {
 	cancel := new(reshardv1.CancelArgs)
-	if _, err := w.Cancelling(cancel); err != nil {
+	if _, err := w.CancelArgs(cancel); err != nil {
 		return err
 	}
 	if !cancel.GetKeepData() {
-		return j.drop(ctx, w)
+		return j.dropResult(ctx, w)
 	}
-	return j.remove(ctx, w, func(*servers.Primary) string { return move.CopiedPrefix + j.spec.GetInto() })
+	return j.dropOnTargets(ctx, w, func(*servers.Primary) string { return move.StagingTablePrefix + j.spec.GetInto() })
 }
 
-func (j *job) remove(ctx context.Context, w *run.Work, table func(*servers.Primary) string) error {
+func (j *job) dropOnTargets(ctx context.Context, w *run.Work, table func(*servers.Primary) string) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "drop what is not to stay", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
 		name := table(p)
 		if name == "" {
 			return nil

@@ -8,7 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestParseView: what can't be kept up to date row by row is refused.
+// TestParseView checks that queries that cannot be maintained incrementally are rejected.
 func TestParseView(t *testing.T) {
 	for query, want := range map[string]string{
 		"SELECT id, name FROM item":                                           "",
@@ -23,11 +23,11 @@ func TestParseView(t *testing.T) {
 		"SELECT COUNT(*) AS n FROM item":                                      "GROUP BY",
 		"SELECT city, MAX(n) AS n FROM item GROUP BY city":                    "and not MAX",
 		"SELECT city, COUNT(DISTINCT n) AS n FROM item GROUP BY city":         "DISTINCT",
-		"SELECT city, name, COUNT(*) AS n FROM item GROUP BY city":            "want the same",
-		"SELECT COUNT(*) AS n FROM item GROUP BY city":                        "must be in the list",
+		"SELECT city, name, COUNT(*) AS n FROM item GROUP BY city":            "they must match",
+		"SELECT COUNT(*) AS n FROM item GROUP BY city":                        "must be in the select list",
 		"SELECT id, NOW() AS at FROM item":                                    "NOW",
 		"SELECT id FROM item WHERE id IN (SELECT id FROM other)":              "subquery",
-		"DELETE FROM item":                                                    "want one SELECT",
+		"DELETE FROM item":                                                    "expected a single SELECT",
 		"SELECT FROM":                                                         "syntax",
 	} {
 		_, err := parseView(query)
@@ -53,7 +53,7 @@ func TestTriggers(t *testing.T) {
 	}
 }
 
-// TestCheck: what the table's columns make impossible is refused, with what to write instead.
+// TestCheck checks that queries are rejected, with a suggested fix, if the column types prevent materializing them.
 func TestCheck(t *testing.T) {
 	table, err := move.NewTable("shop", "item", []move.Column{
 		{Name: "id", Type: "int"}, {Name: "city", Type: "varchar(9)", Charset: "utf8mb4", Nullable: true}, {Name: "price", Type: "double"}, {Name: "at", Type: "timestamp"}, {Name: "n", Type: "int", Nullable: true},

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestBound: a row and the one that it refers to must go to the same shard.
-func TestBound(t *testing.T) {
+// TestCheckForeignKeys checks that parent and child rows must move to the same shard.
+func TestCheckForeignKeys(t *testing.T) {
 	by := func(table, column string) *reshardv1.MovedTable {
 		p := &reshardv1.Placement{Vindex: proto.String("xxhash"), Columns: []string{column}}
 		if column == "" {
@@ -33,7 +33,7 @@ func TestBound(t *testing.T) {
 				t.Fatalf("%s: %v", sql, err)
 			}
 		}
-		ask := func(sql string) (out [][]string, err error) {
+		query := func(sql string) (out [][]string, err error) {
 			_, rows, err := c.QueryAll(t.Context(), sql)
 			for _, r := range rows {
 				texts := make([]string, len(r))
@@ -44,9 +44,9 @@ func TestBound(t *testing.T) {
 			}
 			return out, err
 		}
-		try := func(want string, spread bool, list ...*reshardv1.MovedTable) {
+		try := func(want string, sharded bool, list ...*reshardv1.MovedTable) {
 			t.Helper()
-			if err := movable.Bound(ask, "shop", list, spread); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			if err := movable.CheckForeignKeys(query, "shop", list, sharded); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v: %v, want %q", list, err, want)
 			}
 		}
@@ -54,16 +54,16 @@ func TestBound(t *testing.T) {
 		run("CREATE DATABASE other")
 		run("CREATE TABLE shop.customer (id INT PRIMARY KEY)")
 		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) REFERENCES customer (id))")
-		try("buys ties table orders to customer, and the vschema places their rows on different shards", true, by("customer", "id"), by("orders", "id"))
+		try("buys links table orders to customer, and the vschema places their rows on different shards", true, by("customer", "id"), by("orders", "id"))
 		try("", false, by("customer", "id"), by("orders", "id"))
 		try("", true, by("customer", "id"), by("orders", "customer"))
 		try("", true, by("customer", ""), by("orders", "id"))
-		try("ties table shop.orders to shop.customer: move both", true, by("orders", "id"))
+		try("links table shop.orders to shop.customer; move both", true, by("orders", "id"))
 		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY (orders) REFERENCES orders (id))")
 		try("", true, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
-		try("part ties table item to orders", true, by("customer", ""), by("orders", "tenant"), by("item", "id"))
+		try("part links table item to orders", true, by("customer", ""), by("orders", "tenant"), by("item", "id"))
 		run("DROP TABLE shop.item")
 		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES shop.customer (id))")
-		try("same ties table other.customer to shop.customer", true, by("customer", "id"), by("orders", "customer"))
+		try("same links table other.customer to shop.customer", true, by("customer", "id"), by("orders", "customer"))
 	})
 }

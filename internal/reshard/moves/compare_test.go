@@ -8,8 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// TestResume: what an earlier attempt has compared counts, but not the table that it died in, and nothing that another operation has, whose node may have died before it forgot that.
-func TestResume(t *testing.T) {
+// TestComparisonResume checks that a retry keeps the completed tables but not the interrupted one. It must ignore a checkpoint that a crashed earlier operation left behind.
+func TestComparisonResume(t *testing.T) {
 	final := outcome{Rows: 7, Wrong: 1, Found: []finding{{"t", "(3) is missing"}}}
 	at, err := (&comparison{operation: 2, done: []string{"t"}, final: final, outcome: outcome{Rows: 50, Wrong: 4}}).checkpoint()
 	if err != nil {
@@ -32,19 +32,19 @@ func TestResume(t *testing.T) {
 		}
 	}
 	if (&comparison{}).resume(workflow.Facts{factCheckpoint: workflow.Texts([]string{"t"})}, 2) {
-		t.Error("it believes what an older release has left")
+		t.Error("resumed from the checkpoint of an older release")
 	}
 }
 
-// TestResult: both sides are said to be the same only if that is known of each row.
-func TestResult(t *testing.T) {
+// TestComparisonResult checks that source and target are reported as equal only if every row was verified.
+func TestComparisonResult(t *testing.T) {
 	for _, tt := range []struct {
-		wrong, restless int64
-		want            string
+		wrong, unverified int64
+		want              string
 	}{{0, 0, "no_difference"}, {0, 1, "not_all_compared"}, {1, 0, "rows_differ"}, {1, 1, "rows_differ"}} {
-		e := (&comparison{outcome: outcome{Rows: 9, Wrong: tt.wrong, Restless: tt.restless}}).result("shop.a")
+		e := (&comparison{outcome: outcome{Rows: 9, Wrong: tt.wrong, Unverified: tt.unverified}}).result("shop.a")
 		if e.GetProblem() != tt.want || strings.Contains(e.GetDecision(), "the same") != (tt.want == "no_difference") {
-			t.Errorf("%d wrong, %d restless: %v", tt.wrong, tt.restless, e)
+			t.Errorf("%d wrong, %d unverified: %v", tt.wrong, tt.unverified, e)
 		}
 	}
 }

@@ -10,12 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// lookEvery is the pause between two looks at transactions across shards that are being committed.
-const lookEvery = 5 * time.Millisecond
+// commitPollInterval is how often in-flight cross-shard commits are polled.
+const commitPollInterval = 5 * time.Millisecond
 
-// Decided waits until the transactions across shards are through that a server has begun to commit by now: if their gateways have died, agents write what was promised. It looks at least once,
-// and fails after the limit.
-func Decided(ctx context.Context, conn *client.Conn, limit time.Duration) error {
+// WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a server. If their gateway has crashed, the agents complete them from the redo records. It checks at least once and fails after timeout.
+func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout time.Duration) error {
 	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo"
 	_, rows, err := conn.QueryAll(ctx, list)
 	if err != nil || len(rows) == 0 {
@@ -25,13 +24,13 @@ func Decided(ctx context.Context, conn *client.Conn, limit time.Duration) error 
 	for i, r := range rows {
 		ids[i] = value.String(r[0].String())
 	}
-	for end := time.Now().Add(limit); ; {
+	for deadline := time.Now().Add(timeout); ; {
 		_, rows, err := conn.QueryAll(ctx, list+" WHERE txn_id IN ("+strings.Join(ids, ", ")+")")
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		if time.Now().After(end) || !sleep(ctx, lookEvery) {
-			return fmt.Errorf("%d transactions across shards are in the middle of their commit, the first of them %s: `pelorus transaction list` tells of those that stay", len(rows), rows[0][0])
+		if time.Now().After(deadline) || !sleep(ctx, commitPollInterval) {
+			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction list` shows those that are stuck", len(rows), rows[0][0])
 		}
 	}
 }

@@ -22,104 +22,104 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// complete are the steps that make a switch final.
-func (j *Job) complete() []run.Step {
-	steps := []run.Step{j.leadReads(reads, false), {
-		Step: workflow.Step{Name: "stop streams", Changes: "the old side follows no more", Tries: tries},
+// completeSteps returns the steps that make a cutover permanent.
+func (j *Job) completeSteps() []run.Step {
+	steps := []run.Step{j.switchReadsStep(readTypes, false), {
+		Step: workflow.Step{Name: "stop streams", Changes: "stops reverse replication", Tries: maxStepAttempts},
 		Do:   j.stop, Undo: j.startStreams,
 	}}
 	if !j.Completing.GetKeepData() {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "drop tables", Changes: "the old side loses the tables that were moved", NoReturn: "there is nothing to turn the traffic back to"},
-			Do:   j.dropOld, Done: j.droppedOld,
+			Step: workflow.Step{Name: "drop tables", Changes: "drops the moved tables on the old shards", NoReturn: "traffic cannot be reversed without the old tables"},
+			Do:   j.dropOldTables, Done: j.oldTablesRemoved,
 		})
 	}
 	if j.Completing.GetRenameTables() {
 		steps = append(slices.Insert(steps, 1, run.Step{
-			Step: workflow.Step{Name: "look at names", Changes: "nothing: it makes sure that the old side's tables can be renamed", ReadOnly: true, Tries: tries},
-			Do:   j.lookAtNames,
+			Step: workflow.Step{Name: "look at names", Changes: "nothing: checks that the tables on the old shards can be renamed", ReadOnly: true, Tries: maxStepAttempts},
+			Do:   j.checkRetiredNames,
 		}), run.Step{
-			Step: workflow.Step{Name: "rename tables", Changes: "the old side's tables are called " + move.Retired("NAME"), NoReturn: "there is nothing to turn the traffic back to"},
-			Do:   j.renameOld, Done: j.droppedOld,
+			Step: workflow.Step{Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"), NoReturn: "traffic cannot be reversed without the old tables"},
+			Do:   j.renameOldTables, Done: j.oldTablesRemoved,
 		})
 	}
 	return append(steps, run.Step{
-		Step: workflow.Step{Name: "forget", Changes: "nobody knows any more from where to follow", NoReturn: "the old side does not have what was written since"},
-		Do:   j.forgetAll, Done: j.forgotten,
+		Step: workflow.Step{Name: "forget", Changes: "removes the streams and their positions", NoReturn: "the old shards lack the writes made since reverse replication stopped"},
+		Do:   j.removeStreamsAndMovement, Done: j.movementRemoved,
 	})
 }
 
-// dropOld drops the moved tables on the side that serves no more.
-func (j *Job) dropOld(ctx context.Context, w *run.Work) error {
+// dropOldTables drops the moved tables on the shards that no longer serve them.
+func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) error {
-		return apply.Remove(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
+		return apply.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
 	})
 }
 
-// longestName is how many characters the name of a table may have.
-const longestName = 64
+// maxTableNameLength is the server's limit for table names, in characters.
+const maxTableNameLength = 64
 
-// lookAtNames refuses to begin what renameOld could not end.
-func (j *Job) lookAtNames(ctx context.Context, w *run.Work) error {
+// checkRetiredNames checks in advance that renameOldTables can rename every table.
+func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "has room for the names", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
 		for _, table := range TableNames(m) {
-			name := move.Retired(table)
-			if utf8.RuneCountInString(name) > longestName {
-				return run.NeverHeals(errcode.New(errcode.RefusedByState, name+" is too long for a table's name: say --keep-data instead"))
+			name := move.RetiredName(table)
+			if utf8.RuneCountInString(name) > maxTableNameLength {
+				return run.Permanent(errcode.New(errcode.RefusedByState, name+" is too long for a table name; use --keep-data instead"))
 			}
-			there, err := apply.Has(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
+			exists, err := apply.TableExists(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
 			if err != nil {
 				return err
 			}
-			if there {
-				return Taken(p, name)
+			if exists {
+				return TableExistsError(p, name)
 			}
 		}
 		return nil
 	})
 }
 
-// renameOld puts the moved tables aside on the side that serves no more. Where nobody answers they keep their names.
-func (j *Job) renameOld(ctx context.Context, w *run.Work) error {
+// renameOldTables renames the moved tables on the shards that no longer serve them. Tables on unreachable shards keep their names.
+func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) error {
-		return apply.Retire(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
+		return apply.RetireTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
 	})
 }
 
-// droppedOld can't say that nothing was dropped, which a name in a list would not prove; running the step again does no harm.
-func (j *Job) droppedOld(context.Context, *run.Work) fact.Truth { return fact.Unknown }
+// oldTablesRemoved always returns Unknown, because a list of table names cannot prove that nothing was dropped. The step is safe to repeat.
+func (j *Job) oldTablesRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
-// forgetAll removes the streams of all directions on both sides, and then the movement.
-func (j *Job) forgetAll(ctx context.Context, w *run.Work) error {
+// removeStreamsAndMovement removes the forward and reverse streams and then the movement.
+func (j *Job) removeStreamsAndMovement(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	drop := func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return forStreams(ctx, conn, m, apply.Drop)
+		return forEachStream(ctx, conn, m, apply.DropStream)
 	}
-	if err := j.Each(ctx, w, m.GetSources(), "forget its streams", drop); err != nil {
+	if err := j.Each(ctx, w, m.GetSources(), "remove streams", drop); err != nil {
 		return err
 	}
-	if err := j.Cleanup(ctx, w, m.GetTargets(), "forget its streams", drop); err != nil {
+	if err := j.Cleanup(ctx, w, m.GetTargets(), "remove streams", drop); err != nil {
 		return err
 	}
-	return j.settleDebts(ctx, w)
+	return j.finishMovement(ctx, w)
 }
 
-func (j *Job) forgotten(ctx context.Context, _ *run.Work) fact.Truth {
+func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
 	m, _, err := j.Movement(ctx)
 	if err != nil {
 		return fact.Unknown
@@ -127,68 +127,68 @@ func (j *Job) forgotten(ctx context.Context, _ *run.Work) fact.Truth {
 	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED)
 }
 
-// cancel are the steps that take back what create did: in the order in which every part can still be reached.
-func (j *Job) cancel(keepData bool) []run.Step {
-	steps := []run.Step{j.leadReads(reads, false), {
-		Step: workflow.Step{Name: "stop streams", Changes: "no row is copied or followed any more"},
-		Do:   j.stopAll,
+// cancelSteps returns the steps that undo createSteps. The movement record goes last, so that everything else can still be found.
+func (j *Job) cancelSteps(keepData bool) []run.Step {
+	steps := []run.Step{j.switchReadsStep(readTypes, false), {
+		Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication"},
+		Do:   j.stopAndDropStreams,
 	}}
 	if keepData {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "make indexes", Changes: "the tables that stay on the targets get the indexes that they still lack"},
-			Do:   j.makeIndexes,
+			Step: workflow.Step{Name: "make indexes", Changes: "builds the missing indexes of the tables kept on the targets"},
+			Do:   j.buildDeferredIndexes,
 		})
 	} else {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "drop tables", Changes: "the targets lose the tables that this workflow has made, and no others"},
-			Do:   j.dropMade,
+			Step: workflow.Step{Name: "drop tables", Changes: "drops only the target tables that this workflow created"},
+			Do:   j.dropCreatedTables,
 		})
 	}
 	return append(steps, run.Step{
-		Step: workflow.Step{Name: "forget", Changes: "the topology knows nothing of it any more"},
-		Do:   j.settleDebts,
+		Step: workflow.Step{Name: "forget", Changes: "removes the movement from the topology"},
+		Do:   j.finishMovement,
 	})
 }
 
-func (j *Job) stopAll(ctx context.Context, w *run.Work) error {
+func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	if err := j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "forget its streams", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return errors.Join(forStreams(ctx, conn, m, apply.Drop), index.End(ctx, j.ID, conn))
+	return j.Cleanup(ctx, w, m.GetTargets(), "remove streams", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
+		return errors.Join(forEachStream(ctx, conn, m, apply.DropStream), index.Kill(ctx, j.ID, conn))
 	})
 }
 
-// makeIndexes finishes what the streams had left for later. A cancel must come to its end, so an index that a server goes on refusing is left out.
-func (j *Job) makeIndexes(ctx context.Context, w *run.Work) error {
+// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it skips an index that the server keeps rejecting.
+func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil || w.Dry() || j.EarlyIndexes {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "make indexes", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		made, _ := w.Facts().Texts(factMade + p.Shard.GetName())
-		into := m.GetTargets()[at].GetDatabase()
-		keys, unknown := move.Keys(m, made)
-		plan, err := index.PlanFor(ctx, conn, into, keys)
+	return j.Cleanup(ctx, w, m.GetTargets(), "build indexes", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
+		targetDB := m.GetTargets()[at].GetDatabase()
+		keys, unknown := move.RecordedIndexes(m, created)
+		plan, err := index.PlanIndexes(ctx, conn, targetDB, keys)
 		if err != nil {
 			return err
 		}
 		if len(unknown) > 0 {
-			more, err := j.asSource(ctx, m, conn, into, unknown)
+			more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
 			if err != nil {
 				w.Note(p.Shard.GetName(), fmt.Sprintf("indexes may be missing: %v", err))
 			}
 			plan = append(plan, more...)
 		}
 		for _, alter := range plan {
-			err := index.Build(ctx, j.ID, conn, []string{alter})
+			err := index.BuildIndexes(ctx, j.ID, conn, []string{alter})
 			_, refused := errors.AsType[*wire.MySQLError](err)
-			if refused && w.Attempt() >= tries {
-				if _, closed := servers.Position(ctx, conn, true); closed == nil { // else it refuses everything for a while
+			if refused && w.Attempt() >= maxStepAttempts {
+				if _, writableErr := servers.ExecutedPosition(ctx, conn, true); writableErr == nil { // a read-only server rejects everything, so keep retrying there
 					w.Note(p.Shard.GetName(), fmt.Sprintf("indexes are missing: %v", err))
 					continue
 				}
@@ -201,38 +201,38 @@ func (j *Job) makeIndexes(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// asSource plans the indexes that the first source has now, for tables of which the movement's record does not have them.
-func (j *Job) asSource(ctx context.Context, m *reshardv1.Movement, conn *client.Conn, into string, tables []string) ([]string, error) {
+// planIndexesFromSource plans indexes from the current definitions on the first source. It is used for tables whose indexes are not in the movement record.
+func (j *Job) planIndexesFromSource(ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string) ([]string, error) {
 	e := m.GetSources()[0]
-	source, err := servers.Find(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	source, err := servers.FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	if err != nil {
 		return nil, err
 	}
 	from, err := servers.Dial(ctx, source.Tablet, j.Login)
 	if err != nil {
-		return nil, fmt.Errorf("nobody answers on %s, which has them: %w", source.Path(), err)
+		return nil, fmt.Errorf("read index definitions from %s: %w", source.Path(), err)
 	}
 	defer from.Close()
-	return index.Plan(ctx, from, e.GetDatabase(), conn, into, tables)
+	return index.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
 }
 
-// settleDebts removes the movement, or leaves in it what agents are still to remove. With each debt stands what the operation would have removed there.
-func (j *Job) settleDebts(ctx context.Context, w *run.Work) error {
-	owed, _ := w.Facts().Texts(factOwed)
-	if len(owed) == 0 {
-		return j.forget(ctx, w)
+// finishMovement deletes the movement. If some targets were unreachable, it instead records a pending cleanup for each, which lists what the operation would have done there.
+func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
+	unreachable, _ := w.Facts().Texts(factUnreachable)
+	if len(unreachable) == 0 {
+		return j.deleteMovement(ctx, w)
 	}
 	m, rev, err := j.Movement(ctx)
 	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
 		return err
 	}
 	cancel := new(reshardv1.CancelArgs)
-	if _, err := w.Cancelling(cancel); err != nil {
+	if _, err := w.CancelArgs(cancel); err != nil {
 		return err
 	}
 	m.State, m.Debts = reshardv1.MovementState_MOVEMENT_STATE_OWED.Enum(), nil
 	for _, e := range m.GetTargets() {
-		if !slices.Contains(owed, path(e.GetKeyspace(), e.GetShard())) {
+		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
 			continue
 		}
 		d := &reshardv1.Debt{Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now()}
@@ -240,17 +240,17 @@ func (j *Job) settleDebts(ctx context.Context, w *run.Work) error {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)
 		case j.Completing == nil && !cancel.GetKeepData():
-			d.Drop, _ = w.Facts().Texts(factMade + e.GetShard())
-			d.Empty, _ = w.Facts().Texts(factFound + e.GetShard())
+			d.Drop, _ = w.Facts().Texts(factCreated + e.GetShard())
+			d.Empty, _ = w.Facts().Texts(factPreexisting + e.GetShard())
 		case j.Completing == nil && !j.EarlyIndexes:
-			d.Index, _ = w.Facts().Texts(factMade + e.GetShard())
+			d.Index, _ = w.Facts().Texts(factCreated + e.GetShard())
 		}
-		if j.Owes != nil {
-			d.Drop = append(d.Drop, j.Owes(w, e.GetShard(), cancel.GetKeepData())...)
+		if j.ExtraCleanupTables != nil {
+			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, e.GetShard(), cancel.GetKeepData())...)
 		}
 		m.Debts = append(m.Debts, d)
 	}
-	return w.Act(ctx, j.ID, "the rest is for agents", func(ctx context.Context) error {
+	return w.Act(ctx, j.ID, "leave the remaining cleanup to the agents", func(ctx context.Context) error {
 		_, err := j.Topo.PutMovement(ctx, m, rev, w.Fence()...)
 		return err
 	})

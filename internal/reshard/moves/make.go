@@ -30,51 +30,51 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Facts: for each target the tables that were made there, and those that were there without rows.
-const factMade, factFound = "made ", "found "
+// factCreated and factPreexisting, followed by a target shard name, list the tables that the workflow created there and those that already existed and were empty.
+const factCreated, factPreexisting = "made ", "found "
 
-// create are the steps that begin to move rows.
-func (j *Job) create() []run.Step {
+// createSteps returns the steps that start moving rows.
+func (j *Job) createSteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "check", Changes: "nothing: it refuses what can't be moved", ReadOnly: true, Tries: 2},
+			Step: workflow.Step{Name: "check", Changes: "nothing: checks that the tables can be moved", ReadOnly: true, Tries: 2},
 			Do:   j.check,
 		},
 		{
-			Step: workflow.Step{Name: "announce", Changes: "agents know of the workflow, and run nothing yet", Tries: tries},
-			Do:   j.announce, Undo: j.settleDebts,
+			Step: workflow.Step{Name: "announce", Changes: "registers the movement in the topology, with its streams stopped", Tries: maxStepAttempts},
+			Do:   j.announce, Undo: j.finishMovement,
 		},
 		{
-			Step: workflow.Step{Name: "make tables", Changes: "the targets get the sources' tables, without rows", Tries: tries},
-			Do:   j.makeTables, Undo: j.dropMade,
+			Step: workflow.Step{Name: "make tables", Changes: "creates empty tables on the targets", Tries: maxStepAttempts},
+			Do:   j.createTables, Undo: j.dropCreatedTables,
 		},
 		{
-			Step: workflow.Step{Name: "make streams", Changes: "the targets know from where on they follow", Tries: tries},
-			Do:   j.makeStreams, Undo: j.dropStreams,
+			Step: workflow.Step{Name: "make streams", Changes: "creates the streams on the targets at the sources' current positions", Tries: maxStepAttempts},
+			Do:   j.createStreams, Undo: j.dropStreams,
 		},
 		{
-			Step: workflow.Step{Name: "start", Changes: "the sources' agents copy the rows, and then all that changes", Tries: tries},
+			Step: workflow.Step{Name: "start", Changes: "starts copying rows and replicating changes", Tries: maxStepAttempts},
 			Do:   j.start, Undo: j.stop,
 		},
 	}
 }
 
-// check refuses what can't be moved.
+// check validates the plan and the DDL policy.
 func (j *Job) check(ctx context.Context, _ *run.Work) error {
-	m, err := j.Front.Plan(ctx)
+	m, err := j.Switcher.Plan(ctx)
 	if err != nil {
 		return err
 	}
-	return j.allows(ctx, m, m.GetOnDdl())
+	return j.checkDDLPolicy(ctx, m, m.GetOnDdl())
 }
 
-// announce makes the movement known, so that its streams are somebody's from the first one on.
+// announce stores the movement in the topology before any stream exists, so that its streams never look orphaned.
 func (j *Job) announce(ctx context.Context, w *run.Work) error {
-	m, err := j.Front.Plan(ctx)
+	m, err := j.Switcher.Plan(ctx)
 	if err != nil {
 		return err
 	}
-	since, err := j.Topo.Announced(ctx)
+	since, err := j.Topo.LastMovementRevision(ctx)
 	if err != nil {
 		return err
 	}
@@ -83,15 +83,15 @@ func (j *Job) announce(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for _, other := range all {
-		if what := move.Conflict(m, other); what != "" && other.GetWorkflow() != j.ID && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
-			return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s has the %s: let it end, or cancel it first", other.GetWorkflow(), what)))
+		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s is using the %s; wait for it to finish or cancel it", other.GetWorkflow(), conflict)))
 		}
 		for _, d := range other.GetDebts() {
 			if len(d.GetIndex()) > 0 && other.GetWorkflow() != j.ID {
-				continue // those tables stay, whoever works beside them
+				continue // a pending index build drops no tables
 			}
-			if slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool { return at(e, d) }) || other.GetWorkflow() == j.ID {
-				return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s/%s still has what workflow %s has left there: its agent sees to that once it runs, see `pelorus workflow doctor`",
+			if slices.ContainsFunc(slices.Concat(m.GetSources(), m.GetTargets()), func(e *reshardv1.MovementEnd) bool { return isCleanupFor(e, d) }) || other.GetWorkflow() == j.ID {
+				return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s/%s has a pending cleanup from workflow %s, which its agent performs once it is running; see `pelorus workflow doctor`",
 					d.GetKeyspace(), d.GetShard(), other.GetWorkflow()))
 			}
 		}
@@ -101,38 +101,38 @@ func (j *Job) announce(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if old != nil {
-		if old.GetLeg() != 1 || !slices.Equal(Names(old.GetSources()), Names(m.GetSources())) || !slices.Equal(Names(old.GetTargets()), Names(m.GetTargets())) {
-			return run.NeverHeals(errcode.New(errcode.RefusedByState, "the topology still knows of another movement of this name: see `pelorus workflow doctor`"))
+		if old.GetLeg() != 1 || !slices.Equal(ShardNames(old.GetSources()), ShardNames(m.GetSources())) || !slices.Equal(ShardNames(old.GetTargets()), ShardNames(m.GetTargets())) {
+			return run.Permanent(errcode.New(errcode.RefusedByState, "another movement with this name still exists in the topology; see `pelorus workflow doctor`"))
 		}
-		return nil // an earlier attempt's: nobody else may have its name
+		return nil // created by an earlier attempt, since names are unique
 	}
 	return w.Act(ctx, j.ID, fmt.Sprintf("move %d tables from %d shards to %d", len(m.GetTables()), len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
-		return j.Topo.AnnounceMovement(ctx, m, since, w.Fence()...)
+		return j.Topo.CreateMovement(ctx, m, since, w.Fence()...)
 	})
 }
 
-// at says whether a debt is one of a shard.
-func at(e *reshardv1.MovementEnd, d *reshardv1.Debt) bool {
+// isCleanupFor reports whether a pending cleanup applies to a shard.
+func isCleanupFor(e *reshardv1.MovementEnd, d *reshardv1.Debt) bool {
 	return e.GetKeyspace() == d.GetKeyspace() && e.GetShard() == d.GetShard()
 }
 
-// forget removes the movement, last of all.
-func (j *Job) forget(ctx context.Context, w *run.Work) error {
+// deleteMovement removes the movement from the topology. It is the last action of a workflow.
+func (j *Job) deleteMovement(ctx context.Context, w *run.Work) error {
 	m, rev, err := j.Movement(ctx)
-	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED { // an earlier workflow's of this name
+	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED { // left by an earlier workflow with this name
 		return err
 	}
-	return w.Act(ctx, j.ID, "nothing is moved any more", func(ctx context.Context) error { return j.Topo.DeleteMovement(ctx, j.ID, rev, w.Fence()...) })
+	return w.Act(ctx, j.ID, "delete the movement", func(ctx context.Context) error { return j.Topo.DeleteMovement(ctx, j.ID, rev, w.Fence()...) })
 }
 
-// start lets the agents copy, and tells them which tables get their indexes afterwards.
+// start marks the movement as running and records which tables have deferred indexes.
 func (j *Job) start(ctx context.Context, w *run.Work) error {
 	facts := w.Facts()
-	return w.Act(ctx, j.ID, "streams are to be running", func(ctx context.Context) error {
+	return w.Act(ctx, j.ID, "start the streams", func(ctx context.Context) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
 			for _, e := range m.GetTargets() {
 				if !j.EarlyIndexes {
-					e.Made, _ = facts.Texts(factMade + e.GetShard())
+					e.Made, _ = facts.Texts(factCreated + e.GetShard())
 				}
 			}
 			m.State = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum()
@@ -142,16 +142,16 @@ func (j *Job) start(ctx context.Context, w *run.Work) error {
 }
 
 func (j *Job) startStreams(ctx context.Context, w *run.Work) error {
-	return j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
+	return j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
 }
 
-// set changes what agents do. It leaves a movement alone that is gone.
-func (j *Job) set(ctx context.Context, w *run.Work, state reshardv1.MovementState) error {
-	what := "streams are to be stopped"
+// setState sets the state of the movement, which the agents act on. Stopping a deleted movement succeeds.
+func (j *Job) setState(ctx context.Context, w *run.Work, state reshardv1.MovementState) error {
+	detail := "stop the streams"
 	if state == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
-		what = "streams are to be running"
+		detail = "start the streams"
 	}
-	return w.Act(ctx, j.ID, what, func(ctx context.Context) error {
+	return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
 		err := j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
 			if m.GetState() == state {
 				return false, nil
@@ -166,13 +166,13 @@ func (j *Job) set(ctx context.Context, w *run.Work, state reshardv1.MovementStat
 	})
 }
 
-// makeTables makes on each target what it lacks. What is made is written down before, so that it is known to whoever removes it.
-func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
-	m, err := j.known(ctx, w)
+// createTables creates the missing tables on each target. It saves their names first, so that a rollback or cancel can find them.
+func (j *Job) createTables(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || len(m.GetTables()) == 0 {
 		return err
 	}
-	source, err := servers.Find(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
+	source, err := servers.FindPrimary(ctx, j.Topo, m.GetSources()[0].GetKeyspace(), m.GetSources()[0].GetShard())
 	if err != nil {
 		return err
 	}
@@ -185,19 +185,19 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	there := make([]*move.Table, len(tables)) // by the names that they have on the targets
+	onTarget := make([]*move.Table, len(tables)) // under their target names
 	for i, t := range tables {
-		there[i] = t.As("", m.GetTables()[tableOf(m, t)].GetInto())
+		onTarget[i] = t.WithName("", m.GetTables()[tableIndex(m, t)].GetInto())
 	}
-	made := map[string][]string{}
+	created := map[string][]string{}
 	for _, e := range m.GetTargets() {
-		if made[e.GetShard()], err = j.lacks(ctx, w, e, from, tables, there); err != nil {
+		if created[e.GetShard()], err = j.missingTables(ctx, w, e, from, tables, onTarget); err != nil {
 			return err
 		}
 	}
 	if w.Dry() {
-		for shard, list := range made {
-			w.Note(shard, fmt.Sprintf("make %d tables", len(list)))
+		for shard, list := range created {
+			w.Note(shard, fmt.Sprintf("create %d tables", len(list)))
 		}
 		return nil
 	}
@@ -207,31 +207,31 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	if err := w.Point("tables are written down"); err != nil {
 		return err
 	}
-	definitions, keys, err := j.definitions(ctx, from, tables, there)
+	definitions, keys, err := j.definitions(ctx, from, tables, onTarget)
 	if err != nil {
 		return err
 	}
-	if err := j.noteKeys(ctx, w, keys); err != nil {
+	if err := j.recordIndexes(ctx, w, keys); err != nil {
 		return err
 	}
-	return j.Each(ctx, w, m.GetTargets(), "make its tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+	return j.Each(ctx, w, m.GetTargets(), "create tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
 		if err := conn.InitDB(ctx, m.GetTargets()[at].GetDatabase()); err != nil {
 			return err
 		}
 		if _, err := conn.Exec(ctx, "SET foreign_key_checks = 0"); err != nil {
 			return err
 		}
-		// Else a TIMESTAMP that has no default gets one. Older releases of MariaDB have it for the whole server only.
+		// Otherwise the server adds a default to TIMESTAMP columns without one. In older MariaDB versions the variable is global only.
 		_, err := conn.Exec(ctx, "SET SESSION explicit_defaults_for_timestamp = ON")
 		if _, refused := errors.AsType[*wire.MySQLError](err); err != nil && !refused {
 			return err
 		}
-		for _, name := range made[p.Shard.GetName()] {
+		for _, name := range created[p.Shard.GetName()] {
 			if _, err := conn.Exec(ctx, definitions[name]); err != nil {
-				return fmt.Errorf("make table %s: %w", name, err)
+				return fmt.Errorf("create table %s: %w", name, err)
 			}
-			// The server decides by itself which keys it keeps as hashes, and may be older than the source.
-			if err := movable.Replaceable(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+			// The server chooses which keys to hash, and it may be older than the source.
+			if err := movable.CheckHashedKeys(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
 				return err
 			}
 		}
@@ -239,28 +239,28 @@ func (j *Job) makeTables(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// definitions are the statements that make tables, by their names on the targets, and the keys that are made later, by those on the sources.
-func (j *Job) definitions(ctx context.Context, from *client.Conn, tables, there []*move.Table) (definitions, keys map[string]string, err error) {
+// definitions returns the CREATE TABLE statements by target table name, and the deferred indexes by source table name.
+func (j *Job) definitions(ctx context.Context, from *client.Conn, tables, onTarget []*move.Table) (definitions, keys map[string]string, err error) {
 	definitions, keys = map[string]string{}, map[string]string{}
 	for i, t := range tables {
-		text, err := definition.Read(ctx, from, t.Database, t.Name)
+		text, err := definition.ReadDefinition(ctx, from, t.Database, t.Name)
 		if err != nil {
 			return nil, nil, err
 		}
-		text = strings.Replace(index.Collated(text), value.Ident(t.Name), value.Ident(there[i].Name), 1)
-		if there[i].Name != t.Name { // a copy beside others, to which nothing ties it
-			text = index.Unbound(text)
+		text = strings.Replace(index.WithExplicitCollations(text), value.Ident(t.Name), value.Ident(onTarget[i].Name), 1)
+		if onTarget[i].Name != t.Name { // a staging table needs no constraints
+			text = index.StripConstraints(text)
 		}
 		if !j.EarlyIndexes {
-			keys[t.Name] = index.Later(text)
-			text = index.Without(text)
+			keys[t.Name] = index.DeferredIndexes(text)
+			text = index.StripDeferredIndexes(text)
 		}
-		definitions[there[i].Name] = text
+		definitions[onTarget[i].Name] = text
 	}
 	return definitions, keys, nil
 }
 
-// TableNames are the tables that are moved.
+// TableNames returns the names of the moved tables.
 func TableNames(m *reshardv1.Movement) []string {
 	out := make([]string, len(m.GetTables()))
 	for i, t := range m.GetTables() {
@@ -269,104 +269,104 @@ func TableNames(m *reshardv1.Movement) []string {
 	return out
 }
 
-// lacks are the tables that a target does not have, which are to be there as in want. Those that it has must be like the sources', and empty.
-func (j *Job) lacks(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table) (missing []string, err error) {
-	err = j.on(ctx, e, func(p *servers.Primary, conn *client.Conn) error {
-		there, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
+// missingTables returns the tables in want that a target lacks. Tables that already exist must be empty and match the source.
+func (j *Job) missingTables(ctx context.Context, w *run.Work, e *reshardv1.MovementEnd, from *client.Conn, tables, want []*move.Table) (missing []string, err error) {
+	err = j.onPrimary(ctx, e, func(p *servers.Primary, conn *client.Conn) error {
+		onTarget, err := diff.Tables(ctx, conn, e.GetDatabase(), nil)
 		if err != nil {
 			return err
 		}
-		made, _ := w.Facts().Texts(factMade + e.GetShard())
-		var found []string
+		created, _ := w.Facts().Texts(factCreated + e.GetShard())
+		var preexisting []string
 		for at, t := range want {
-			i := slices.IndexFunc(there, func(o *move.Table) bool { return o.Name == t.Name })
+			i := slices.IndexFunc(onTarget, func(o *move.Table) bool { return o.Name == t.Name })
 			switch {
 			case i < 0:
 				missing = append(missing, t.Name)
-			case slices.Contains(made, t.Name): // by an earlier attempt, or by somebody else meanwhile
-				err := mayTake(ctx, conn, p.Path(), there[i], t)
-				if run.Hopeless(err) { // it is somebody else's, which a cancel must leave; any other error says nothing about whose it is
-					made = slices.DeleteFunc(made, func(n string) bool { return n == t.Name })
-					err = errors.Join(err, w.Set(factMade+e.GetShard(), workflow.Texts(made)))
+			case slices.Contains(created, t.Name): // created by an earlier attempt, or concurrently by another client
+				err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t)
+				if run.IsPermanent(err) { // not this workflow's table, so a cancel must keep it
+					created = slices.DeleteFunc(created, func(n string) bool { return n == t.Name })
+					err = errors.Join(err, w.Set(factCreated+e.GetShard(), workflow.Texts(created)))
 				}
 				if err != nil {
 					return err
 				}
-			case j.Fresh:
-				return Taken(p, t.Name)
+			case j.RequireNewTables:
+				return TableExistsError(p, t.Name)
 			default:
-				if err := mayTake(ctx, conn, p.Path(), there[i], t); err != nil {
+				if err := checkReusableTable(ctx, conn, p.Path(), onTarget[i], t); err != nil {
 					return err
 				}
-				if err := sameMembers(ctx, from, tables[at], conn, there[i]); err != nil {
+				if err := checkSameMembers(ctx, from, tables[at], conn, onTarget[i]); err != nil {
 					return fmt.Errorf("%s: %w", p.Path(), err)
 				}
-				found = append(found, t.Name)
+				preexisting = append(preexisting, t.Name)
 			}
 		}
 		for _, name := range missing {
-			if !slices.Contains(made, name) {
-				made = append(made, name)
+			if !slices.Contains(created, name) {
+				created = append(created, name)
 			}
 		}
-		return errors.Join(w.Set(factMade+e.GetShard(), workflow.Texts(made)), w.Set(factFound+e.GetShard(), workflow.Texts(found)))
+		return errors.Join(w.Set(factCreated+e.GetShard(), workflow.Texts(created)), w.Set(factPreexisting+e.GetShard(), workflow.Texts(preexisting)))
 	})
 	return missing, err
 }
 
-// sameMembers refuses a target's table whose ENUMs and SETs only look like the source's: see package definition.
-func sameMembers(ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, there *move.Table) error {
-	want, err := definition.Members(ctx, from, t.Database, t.Name)
+// checkSameMembers rejects a target table whose ENUM or SET members print like the source's but differ. See package ddl.
+func checkSameMembers(ctx context.Context, from *client.Conn, t *move.Table, to *client.Conn, onTarget *move.Table) error {
+	want, err := definition.ExactMembers(ctx, from, t.Database, t.Name)
 	if err != nil {
 		return err
 	}
-	got, err := definition.Members(ctx, to, there.Database, there.Name)
+	got, err := definition.ExactMembers(ctx, to, onTarget.Database, onTarget.Name)
 	if err != nil || slices.Equal(got, want) {
 		return err
 	}
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"table %s is there already, with an ENUM or SET whose members servers print as ?: they are %s, and %s on the sources. Drop it there", there.Name, got, want)))
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"table %s already exists with different ENUM or SET members, which the server prints as ?: %s on the target and %s on the sources; drop the table on the target", onTarget.Name, got, want)))
 }
 
-// Taken refuses a target that has a table already.
-func Taken(p *servers.Primary, name string) error {
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has a table %s of its own: drop it, or rename one of the two", p.Path(), name)))
+// TableExistsError returns the permanent error for a target that already has a table.
+func TableExistsError(p *servers.Primary, name string) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("%s already has a table %s; drop it or rename one of the two", p.Path(), name)))
 }
 
-// mayTake refuses a table that a target has already if it is another one, or has rows.
-func mayTake(ctx context.Context, conn *client.Conn, where string, there, want *move.Table) error {
-	if err := movable.Followable(ctx, conn, there.Database, []string{there.Name}); err != nil {
-		return fmt.Errorf("%s has table %s already: %w", where, want.Name, err)
+// checkReusableTable rejects an existing target table that differs from the source's or is not empty.
+func checkReusableTable(ctx context.Context, conn *client.Conn, where string, onTarget, want *move.Table) error {
+	if err := movable.CheckStreamable(ctx, conn, onTarget.Database, []string{onTarget.Name}); err != nil {
+		return fmt.Errorf("%s already has table %s: %w", where, want.Name, err)
 	}
-	if !there.Like(want) {
-		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has another table %s than the sources: drop it there", where, want.Name)))
+	if !onTarget.SameSchema(want) {
+		return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has a table %s whose definition differs from the sources; drop it there", where, want.Name)))
 	}
-	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+there.String()+" LIMIT 1")
+	_, rows, err := conn.QueryAll(ctx, "SELECT 1 FROM "+onTarget.String()+" LIMIT 1")
 	if err != nil {
 		return err
 	}
 	if len(rows) > 0 {
-		return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("table %s of %s has rows already: a target must be empty", want.Name, where)))
+		return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("table %s on %s already has rows; a target must be empty", want.Name, where)))
 	}
 	return nil
 }
 
-// maxKeys is how many bytes of a movement's record may be indexes. Tables for which there is no room get those that the source has when they are made.
-const maxKeys = 256 << 10
+// maxRecordedIndexBytes limits the index definitions in a movement record. Tables that do not fit get the indexes that the source has at build time.
+const maxRecordedIndexBytes = 256 << 10
 
-// noteKeys writes down the indexes that are made later, by the sources' tables: these may be altered or gone by then.
-func (j *Job) noteKeys(ctx context.Context, w *run.Work, keys map[string]string) error {
+// recordIndexes stores the deferred indexes in the movement, because the source tables may be altered or dropped before the indexes are built.
+func (j *Job) recordIndexes(ctx context.Context, w *run.Work, keys map[string]string) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	return w.Act(ctx, j.ID, "indexes are written down", func(ctx context.Context) error {
+	return w.Act(ctx, j.ID, "record the deferred indexes", func(ctx context.Context) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
-			room := maxKeys
+			remaining := maxRecordedIndexBytes
 			for _, t := range m.GetTables() {
 				t.Keys = nil
-				if text, ok := keys[t.GetName()]; ok && len(text) <= room {
+				if text, ok := keys[t.GetName()]; ok && len(text) <= remaining {
 					t.Keys = &text
-					room -= len(text)
+					remaining -= len(text)
 				}
 			}
 			return true, nil
@@ -374,28 +374,28 @@ func (j *Job) noteKeys(ctx context.Context, w *run.Work, keys map[string]string)
 	})
 }
 
-// dropMade takes the tables away that this workflow has made, and the rows of those that were empty.
-func (j *Job) dropMade(ctx context.Context, w *run.Work) error {
+// dropCreatedTables drops the tables that this workflow created and truncates those that it found empty.
+func (j *Job) dropCreatedTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were made", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		made, _ := w.Facts().Texts(factMade + p.Shard.GetName())
-		found, _ := w.Facts().Texts(factFound + p.Shard.GetName())
-		return apply.Remove(ctx, conn, m.GetTargets()[at].GetDatabase(), made, found)
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the created tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
+		preexisting, _ := w.Facts().Texts(factPreexisting + p.Shard.GetName())
+		return apply.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), created, preexisting)
 	})
 }
 
-// makeStreams writes into each target from where on it follows each source: from now on, since no row was copied yet.
-func (j *Job) makeStreams(ctx context.Context, w *run.Work) error {
-	m, err := j.known(ctx, w)
+// createStreams creates the streams on each target. They start at the sources' current positions, since no rows have been copied yet.
+func (j *Job) createStreams(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
 	}
 	positions := make([]gtid.Position, len(m.GetSources()))
-	err = j.Each(ctx, w, m.GetSources(), "say where it is", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) (err error) {
-		if _, err = servers.Position(ctx, conn, true); err == nil {
+	err = j.Each(ctx, w, m.GetSources(), "read the GTID position", func(ctx context.Context, at int, _ *servers.Primary, conn *client.Conn) (err error) {
+		if _, err = servers.ExecutedPosition(ctx, conn, true); err == nil {
 			positions[at], err = feed.Position(ctx, conn)
 		}
 		return err
@@ -403,24 +403,24 @@ func (j *Job) makeStreams(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return j.putStreams(ctx, w, m, positions, "")
+	return j.insertStreams(ctx, w, m, positions, "")
 }
 
-// putStreams makes the rows of a movement's streams. Those that are there stay.
-func (j *Job) putStreams(ctx context.Context, w *run.Work, m *reshardv1.Movement, positions []gtid.Position, progress string) error {
+// insertStreams inserts the stream rows of a movement. Existing rows are unchanged.
+func (j *Job) insertStreams(ctx context.Context, w *run.Work, m *reshardv1.Movement, positions []gtid.Position, progress string) error {
 	into, err := move.StreamsInto(m)
 	if err != nil {
 		return err
 	}
-	return j.Each(ctx, w, m.GetTargets(), "know its streams", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		// Replicas whose agents are older have no such table yet. It comes to them by replication.
-		for _, table := range []string{move.StreamTable + " (" + move.StreamDefinition + ")", move.DoubtTable + " (" + move.DoubtDefinition + ")"} {
-			if _, err := j.AskAdministrator(ctx, p, "CREATE TABLE IF NOT EXISTS "+table); err != nil {
+	return j.Each(ctx, w, m.GetTargets(), "create streams", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		// Replicas with older agents do not have these tables yet. They get them through replication.
+		for _, table := range []string{move.StreamTable + " (" + move.StreamTableDefinition + ")", move.ConflictTable + " (" + move.ConflictTableDefinition + ")"} {
+			if _, err := j.AdminQuery(ctx, p, "CREATE TABLE IF NOT EXISTS "+table); err != nil {
 				return err
 			}
 		}
 		for _, source := range into[at] {
-			if _, err := conn.Exec(ctx, move.CreateStream(move.StreamID(m, source), 0, positions[source].String(), progress)); err != nil {
+			if _, err := conn.Exec(ctx, move.CreateStreamSQL(move.StreamID(m, source), 0, positions[source].String(), progress)); err != nil {
 				return err
 			}
 		}
@@ -428,12 +428,12 @@ func (j *Job) putStreams(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	})
 }
 
-// MaxAnswer is how many rows AskAdministrator returns at most: who needs all uses AskForAll.
-const MaxAnswer = 1000
+// MaxAdminRows limits the rows that AdminQuery returns. Use PagedAdminQuery to read more.
+const MaxAdminRows = 1000
 
-// AskAdministrator lets the agent of a primary run a statement that the account of streams may not.
-func (j *Job) AskAdministrator(ctx context.Context, p *servers.Primary, sql string) ([][]string, error) {
-	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(MaxAnswer)}))
+// AdminQuery runs a statement through the agent of a primary, for statements that the stream account is not allowed to run.
+func (j *Job) AdminQuery(ctx context.Context, p *servers.Primary, sql string) ([][]string, error) {
+	resp, err := j.Agents.Agent(p.Tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, MaxRows: proto.Uint32(MaxAdminRows)}))
 	if err != nil {
 		return nil, err
 	}
@@ -446,42 +446,42 @@ func (j *Job) AskAdministrator(ctx context.Context, p *servers.Primary, sql stri
 	return out, nil
 }
 
-// AskForAll asks as AskAdministrator does, part by part. The query must end with an order that tells all rows apart.
-func (j *Job) AskForAll(ctx context.Context, p *servers.Primary) func(query string) ([][]string, error) {
+// PagedAdminQuery returns a function that runs AdminQuery page by page. The query must end with an ORDER BY that defines a total order.
+func (j *Job) PagedAdminQuery(ctx context.Context, p *servers.Primary) func(query string) ([][]string, error) {
 	return func(query string) (out [][]string, err error) {
 		for {
-			rows, err := j.AskAdministrator(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), MaxAnswer))
-			if out = append(out, rows...); err != nil || len(rows) < MaxAnswer {
+			rows, err := j.AdminQuery(ctx, p, fmt.Sprintf("%s LIMIT %d, %d", query, len(out), MaxAdminRows))
+			if out = append(out, rows...); err != nil || len(rows) < MaxAdminRows {
 				return out, err
 			}
 		}
 	}
 }
 
-// stop ends all streams for certain: the topology says so first, and then the targets refuse whoever has not heard of it.
+// stop marks the movement as stopped and then fences its streams on the targets, which stops agents that have not seen the change.
 func (j *Job) stop(ctx context.Context, w *run.Work) error {
-	if err := j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
 		return err
 	}
-	return j.onStreams(ctx, w, "refuse its streams", apply.Stop)
+	return j.onStreams(ctx, w, "fence streams", apply.StopStream)
 }
 
 func (j *Job) stopStreams(ctx context.Context, w *run.Work) error {
-	if err := j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
+	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
 		return err
 	}
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Each(ctx, w, m.GetTargets(), "refuse its streams", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return forStreams(ctx, conn, m, apply.Stop)
+	return j.Each(ctx, w, m.GetTargets(), "fence streams", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
+		return forEachStream(ctx, conn, m, apply.StopStream)
 	})
 }
 
-// dropStreams removes what the targets remember of their streams.
+// dropStreams removes the stream state from the targets.
 func (j *Job) dropStreams(ctx context.Context, w *run.Work) error {
-	return j.onStreams(ctx, w, "forget its streams", apply.Drop)
+	return j.onStreams(ctx, w, "remove streams", apply.DropStream)
 }
 
 func (j *Job) onStreams(ctx context.Context, w *run.Work, detail string, do func(ctx context.Context, conn *client.Conn, id string) error) error {
@@ -490,13 +490,13 @@ func (j *Job) onStreams(ctx context.Context, w *run.Work, detail string, do func
 		return err
 	}
 	return j.Cleanup(ctx, w, m.GetTargets(), detail, func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return forStreams(ctx, conn, m, do)
+		return forEachStream(ctx, conn, m, do)
 	})
 }
 
-// forStreams does something with each stream of a movement into a server, of all its directions.
-func forStreams(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, do func(ctx context.Context, conn *client.Conn, id string) error) error {
-	_, rows, err := conn.QueryAll(ctx, move.ListStreamsOf(m.GetWorkflow()))
+// forEachStream calls do for each of the movement's streams into a server, of any generation.
+func forEachStream(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, do func(ctx context.Context, conn *client.Conn, id string) error) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListWorkflowStreamsSQL(m.GetWorkflow()))
 	if err != nil {
 		return err
 	}

@@ -1,9 +1,6 @@
-// Package moves has what all kinds of workflow have in common that move rows between servers while applications go on: the steps that make tables and streams, wait for the rows,
-// compare them, let the other side be written to, and back, make that final, or take everything back. What is moved, and how statements are led to one side or the other, each
-// kind knows by itself: see Front.
+// Package migrate implements the steps shared by all workflows that move rows online. They check that tables can be moved, create tables and streams, verify the rows, switch and reverse traffic, and complete or cancel the workflow. Each workflow kind supplies a TrafficSwitcher, which decides what to move and how to route queries.
 //
-// It moves no row: the topology says which rows stream where, and the agents of the primaries move them. It never touches a table that the workflow has not made or found
-// empty, until a switch is made final.
+// The agents of the source primaries stream the rows, according to the movement record in the topology. This package connects to the primaries with the stream account and only recopies individual rows that differ or conflict. Until a cutover is completed, it never drops or empties a table unless the workflow created it or found it empty.
 package moves
 
 import (
@@ -26,15 +23,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// The stages in which such a workflow rests: who is written to.
+// Stages of an idle workflow. The stage determines which shards take writes.
 const (
-	// Running: the sources are, and the targets follow them.
+	// Running means that the sources take writes and replicate to the targets.
 	Running = "running"
-	// Switched: the targets are, and the sources follow them.
+	// Switched means that the targets take writes and replicate back to the sources.
 	Switched = "switched"
 )
 
-// The operations after the first one.
+// Operations that are available after a workflow is created.
 const (
 	Verify   = "verify"
 	Switch   = "switch traffic"
@@ -44,13 +41,13 @@ const (
 	Resume   = "resume streams"
 )
 
-// DefaultLag is how far the streams may be behind when a switch begins.
+// DefaultLag is the default limit for stream lag at the start of a cutover.
 const DefaultLag = 30 * time.Second
 
-// tries is how often a step is tried whose servers may be changing their primary just then.
-const tries = 6
+// maxStepAttempts limits the attempts of steps that can fail during a reparent.
+const maxStepAttempts = 6
 
-// Deps are what the steps work with.
+// Deps holds the dependencies of the steps.
 type Deps struct {
 	Topo   *topo.Topo
 	Agents interface {
@@ -60,51 +57,49 @@ type Deps struct {
 	Login credentials.Login
 }
 
-// Front is what a kind of workflow knows by itself. Its functions are called in steps, under their rules: again after a failure, and by another node.
-type Front interface {
-	// Plan finds out what is to be moved, and refuses what can't be.
+// TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside steps, so they can be repeated after a failure, possibly on another control node.
+type TrafficSwitcher interface {
+	// Plan determines what to move and rejects what cannot be moved.
 	Plan(ctx context.Context) (*reshardv1.Movement, error)
-	// Locks are held while statements are led to the other side.
+	// Locks returns the topology locks to hold during a cutover.
 	Locks() []string
-	// Look refuses a switch for the kind's own reasons, before anything is held up.
-	Look(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// Close keeps applications from writing to the sources, for certain, and notes with Ended where each of them is after that.
-	Close(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// Reopen lets them write again, where this node still Owns the workflow: ctx may outlive its locks. It gives up after a moment on those that do not answer, which must open
-	// by themselves when nobody is at work any more.
-	Reopen(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// Lead is what the topology must say for statements for tablets of some types to go to the movement's targets, or else to its sources. With primaries among them the
-	// sources are closed.
-	Lead(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error)
-	// Opened waits until the side that serves now, the movement's sources, takes writes.
-	Opened(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// Extend adds the kind's own steps to those of an operation, which depend on nothing but the spec and the arguments.
+	// Precheck runs the kind's own checks before a cutover blocks any traffic.
+	Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
+	// StopWrites fences application writes on the sources and records the final position of each with RecordFinalPosition.
+	StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
+	// ResumeWrites undoes StopWrites. It must call Job.CheckOwnership first, because ctx can outlive the workflow's locks. It quickly gives up on unreachable sources, whose agents must resume writes once no cutover is running.
+	ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
+	// RoutingChange returns the topology change that routes the given tablet types to the movement's targets or, if targets is false, to its sources. If types includes PRIMARY, writes on the sources are already stopped.
+	RoutingChange(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error)
+	// WaitWritable waits until the newly serving shards accept writes. At this point they are the movement's sources.
+	WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
+	// Extend adds the kind's own steps to an operation. The result must depend only on the spec and the arguments.
 	Extend(operation string, steps []run.Step) []run.Step
 }
 
-// Job is one operation on what a workflow moves.
+// Job holds the state of one operation of a workflow.
 type Job struct {
 	Deps
-	Front Front
-	// ID is the workflow's.
+	Switcher TrafficSwitcher
+	// ID is the workflow ID.
 	ID string
-	// EarlyIndexes keeps the targets' indexes up to date with each row, instead of making them when all rows are there.
+	// EarlyIndexes creates the secondary indexes on the targets before the copy instead of after it.
 	EarlyIndexes bool
-	// Fresh refuses targets that have tables of these names already, though without rows: applications may be about to use them.
-	Fresh bool
-	// Owes are further tables that a cancel leaves on a target which it can't reach; nil for none.
-	Owes      func(w *run.Work, shard string, keepData bool) []string
-	Switching *reshardv1.SwitchArgs
-	// Completing is nil unless a switch is being made final.
+	// RequireNewTables rejects targets that already have the tables, even empty ones, because applications may be about to use them.
+	RequireNewTables bool
+	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel cannot reach.
+	ExtraCleanupTables func(w *run.Work, shard string, keepData bool) []string
+	Switching          *reshardv1.SwitchArgs
+	// Completing is set only for the Complete operation.
 	Completing *reshardv1.CompleteArgs
-	// types are those for which statements are led to the other side.
+	// types lists the tablet types whose traffic is switched.
 	types []topov1.TabletType
-	// closed is when this node began to close the sources, see held, and closedAt the revision of what is moved then.
-	closed   time.Time
-	closedAt int64
+	// writesStoppedAt is when this node began to stop writes on the sources (see writesStopped). stopRevision is the movement's revision at that time.
+	writesStoppedAt time.Time
+	stopRevision    int64
 }
 
-// Movement reads what is moved. It is nil once nothing is left of it.
+// Movement returns the workflow's movement and its revision, or nil if it does not exist.
 func (j *Job) Movement(ctx context.Context) (*reshardv1.Movement, int64, error) {
 	m, rev, err := j.Topo.Movement(ctx, j.ID)
 	if errors.Is(err, topo.ErrNotFound) {
@@ -113,110 +108,109 @@ func (j *Job) Movement(ctx context.Context) (*reshardv1.Movement, int64, error) 
 	return m, rev, err
 }
 
-// known is the movement, or in a dry run what it would be.
-func (j *Job) known(ctx context.Context, w *run.Work) (*reshardv1.Movement, error) {
+// movementOrPlan returns the movement. In a dry run without one, it returns the planned movement.
+func (j *Job) movementOrPlan(ctx context.Context, w *run.Work) (*reshardv1.Movement, error) {
 	m, _, err := j.Movement(ctx)
 	if err == nil && m == nil {
 		if w.Dry() {
-			return j.Front.Plan(ctx)
+			return j.Switcher.Plan(ctx)
 		}
-		return nil, run.NeverHeals(fmt.Errorf("the topology does not know any more what %s moves", j.ID))
+		return nil, run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	}
 	return m, err
 }
 
-// Names are the shards of one side.
-func Names(side []*reshardv1.MovementEnd) []string {
-	out := make([]string, len(side))
-	for i, e := range side {
+// ShardNames returns the names of the given shards.
+func ShardNames(shards []*reshardv1.MovementEnd) []string {
+	out := make([]string, len(shards))
+	for i, e := range shards {
 		out[i] = e.GetShard()
 	}
 	return out
 }
 
-// path is KEYSPACE/SHARD.
-func path(keyspace, shard string) string { return keyspace + "/" + shard }
+// shardPath returns KEYSPACE/SHARD.
+func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
-// Action acts on the primary of a shard, by its place in the list. What it gets is a session on its server.
+// Action runs on the primary of a shard. at is the shard's index in the list, and conn is a session on its server.
 type Action func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error
 
-// AwayError says that nobody answered for a shard.
-type AwayError struct{ error }
+// UnreachableError indicates that a shard has no reachable primary.
+type UnreachableError struct{ error }
 
 // Unwrap returns the reason.
-func (e *AwayError) Unwrap() error { return e.error }
+func (e *UnreachableError) Unwrap() error { return e.error }
 
-// Each acts on the primaries of shards, all at the same time. That one can't be reached is an AwayError.
-func (j *Job) Each(ctx context.Context, w *run.Work, side []*reshardv1.MovementEnd, detail string, fn Action) error {
-	return w.Each(ctx, Names(side), run.Enough{}, detail, func(ctx context.Context, shard string) error {
-		at := slices.IndexFunc(side, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
-		return j.on(ctx, side[at], func(p *servers.Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+// Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an UnreachableError.
+func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
+	return w.Each(ctx, ShardNames(shards), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
+		at := slices.IndexFunc(shards, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
+		return j.onPrimary(ctx, shards[at], func(p *servers.Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
 	})
 }
 
-// on acts on the primary of one shard.
-func (j *Job) on(ctx context.Context, e *reshardv1.MovementEnd, fn func(p *servers.Primary, conn *client.Conn) error) error {
-	p, err := servers.Find(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+// onPrimary runs fn on the primary of one shard.
+func (j *Job) onPrimary(ctx context.Context, e *reshardv1.MovementEnd, fn func(p *servers.Primary, conn *client.Conn) error) error {
+	p, err := servers.FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	switch {
 	case errcode.Has(err, errcode.RecordMissing):
 		return err
 	case errcode.Has(err, errcode.NoPrimary), errors.Is(err, topo.ErrNotFound):
-		return &AwayError{err}
+		return &UnreachableError{err}
 	case err != nil:
 		return err
 	}
 	conn, err := servers.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
-		return &AwayError{fmt.Errorf("the server of %s: %w", p.Tablet.GetAlias(), err)}
+		return &UnreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
 	}
 	defer conn.Close()
 	return fn(p, conn)
 }
 
-// factOwed are the shards that nobody could reach when something was to be removed there.
-const factOwed = "owed"
+// factUnreachable lists the shards that were unreachable during a cleanup step.
+const factUnreachable = "owed"
 
-// Cleanup acts on shards from which something is to be removed. If a person has said so, those that do not answer are left to their agents, which settle then writes down.
-// A shard that is no more has nothing left.
-func (j *Job) Cleanup(ctx context.Context, w *run.Work, side []*reshardv1.MovementEnd, detail string, fn Action) error {
+// Cleanup is like Each for actions that remove objects. With --force-unreachable it skips unreachable shards, and finishMovement records a pending cleanup for their agents. It ignores deleted shards.
+func (j *Job) Cleanup(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
 	force, err := j.Force(w)
 	if err != nil {
 		return err
 	}
 	var mu sync.Mutex
-	owed, _ := w.Facts().Texts(factOwed)
-	var rest []*reshardv1.MovementEnd
-	places := map[string]int{}
-	for i, e := range side {
-		if !slices.Contains(owed, path(e.GetKeyspace(), e.GetShard())) {
-			rest, places[e.GetShard()] = append(rest, e), i
+	skipped, _ := w.Facts().Texts(factUnreachable)
+	var remaining []*reshardv1.MovementEnd
+	indexes := map[string]int{}
+	for i, e := range shards {
+		if !slices.Contains(skipped, shardPath(e.GetKeyspace(), e.GetShard())) {
+			remaining, indexes[e.GetShard()] = append(remaining, e), i
 		}
 	}
-	err = w.Each(ctx, Names(rest), run.Enough{}, detail, func(ctx context.Context, shard string) error {
-		at := places[shard]
-		err := j.on(ctx, side[at], func(p *servers.Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
-		_, away := errors.AsType[*AwayError](err)
+	err = w.Each(ctx, ShardNames(remaining), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
+		at := indexes[shard]
+		err := j.onPrimary(ctx, shards[at], func(p *servers.Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
+		_, unreachable := errors.AsType[*UnreachableError](err)
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil
-		case away && force:
+		case unreachable && force:
 			mu.Lock()
 			defer mu.Unlock()
-			owed = append(owed, path(side[at].GetKeyspace(), shard))
-			w.Note(shard, "nobody answers there: its agent removes it when it can")
+			skipped = append(skipped, shardPath(shards[at].GetKeyspace(), shard))
+			w.Note(shard, "the shard is unreachable; its agent will clean up later")
 			return nil
-		case away:
-			return fmt.Errorf("%w; it is tried again, or say it once more with --force-unreachable, which leaves the rest to that shard's agent", err)
+		case unreachable:
+			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave the cleanup to that shard's agent", err)
 		}
 		return err
 	})
-	return errors.Join(err, w.Set(factOwed, workflow.Texts(owed)))
+	return errors.Join(err, w.Set(factUnreachable, workflow.Texts(skipped)))
 }
 
-// Force says whether a person has said to go on without those that do not answer.
+// Force reports whether the operator passed --force-unreachable.
 func (j *Job) Force(w *run.Work) (bool, error) {
 	cancel := new(reshardv1.CancelArgs)
-	if under, err := w.Cancelling(cancel); under || err != nil {
+	if canceling, err := w.CancelArgs(cancel); canceling || err != nil {
 		return cancel.GetForceUnreachable(), err
 	}
 	complete := new(reshardv1.CompleteArgs)

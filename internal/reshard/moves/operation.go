@@ -18,27 +18,27 @@ import (
 )
 
 const (
-	writes = topov1.TabletType_TABLET_TYPE_PRIMARY
-	// hearTime is what gateways get to hear of a change, and statements under way to end, before what they read is removed. Hearing of it takes milliseconds.
-	hearTime = 500 * time.Millisecond
+	primaryType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	// routingPropagationDelay lets gateways see a routing change and finish running queries before the tables they read are removed. Propagation itself takes milliseconds.
+	routingPropagationDelay = 500 * time.Millisecond
 )
 
-// reads are the types of tablets that are only read from.
-var reads = []topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
+// readTypes lists the read-only tablet types.
+var readTypes = []topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
 
-// typeWords are the tablet types as people name them.
-var typeWords = map[string]topov1.TabletType{"primary": writes, "replica": reads[0], "rdonly": reads[1]}
+// tabletTypeNames maps the names used on the command line to tablet types.
+var tabletTypeNames = map[string]topov1.TabletType{"primary": primaryType, "replica": readTypes[0], "rdonly": readTypes[1]}
 
-// tabletTypes reads a list of types; none is all.
-func tabletTypes(words []string) ([]topov1.TabletType, error) {
-	if len(words) == 0 {
-		return append([]topov1.TabletType{writes}, reads...), nil
+// parseTabletTypes parses a list of tablet types. An empty list means all types.
+func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
+	if len(names) == 0 {
+		return append([]topov1.TabletType{primaryType}, readTypes...), nil
 	}
 	var out []topov1.TabletType
-	for _, w := range words {
-		t, ok := typeWords[w]
+	for _, w := range names {
+		t, ok := tabletTypeNames[w]
 		if !ok {
-			return nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("there is no tablet type %q: name primary, replica or rdonly", w))
+			return nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("unknown tablet type %q; use primary, replica or rdonly", w))
 		}
 		out = append(out, t)
 	}
@@ -47,81 +47,81 @@ func tabletTypes(words []string) ([]topov1.TabletType, error) {
 
 // Operation builds an operation of a workflow.
 func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
-	refuse := func(why string) (run.Operation, error) {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), why)
+	refuse := func(reason string) (run.Operation, error) {
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), reason)
 	}
 	stage := w.GetStage()
 	switch name {
 	case run.FirstOperation:
-		return run.Operation{Steps: j.Front.Extend(name, j.create()), Then: Running}, nil
+		return run.Operation{Steps: j.Switcher.Extend(name, j.createSteps()), NextStage: Running}, nil
 	case Verify:
-		return run.Operation{Steps: []run.Step{j.verifyStep(false)}, Then: stage}, nil
+		return run.Operation{Steps: []run.Step{j.verifyStep(false)}, NextStage: stage}, nil
 	case Pause:
 		return run.Operation{Steps: []run.Step{{
-			Step: workflow.Step{Name: "stop streams", Changes: "no row is copied or followed until they are resumed", Tries: tries},
+			Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication until the streams are resumed", Tries: maxStepAttempts},
 			Do:   j.stopStreams, Undo: j.startStreams,
-		}}, Then: stage}, nil
+		}}, NextStage: stage}, nil
 	case Resume:
 		resume := new(reshardv1.ResumeArgs)
-		if err := read(args, resume); err != nil {
+		if err := unmarshalArgs(args, resume); err != nil {
 			return run.Operation{}, err
 		}
-		return run.Operation{Steps: j.resume(resume), Then: stage}, nil
+		return run.Operation{Steps: j.resumeSteps(resume), NextStage: stage}, nil
 	case Switch, Reverse:
-		return j.lead(name, stage, args, refuse)
+		return j.switchOperation(name, stage, args, refuse)
 	case Complete:
 		if stage != Switched {
-			return refuse("its sources still serve: `switch-traffic` first, or `cancel`")
+			return refuse("its sources are still serving; run `switch-traffic` first, or `cancel`")
 		}
 		j.Completing = new(reshardv1.CompleteArgs)
-		if err := read(args, j.Completing); err != nil {
+		if err := unmarshalArgs(args, j.Completing); err != nil {
 			return run.Operation{}, err
 		}
 		if j.Completing.GetRenameTables() && !j.Completing.GetKeepData() {
-			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "only tables that are kept can be renamed: say keep_data too")
+			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "renaming tables requires keep_data")
 		}
-		return run.Operation{Steps: j.Front.Extend(name, j.complete()), WayOut: "let it end: the targets serve"}, nil
+		return run.Operation{Steps: j.Switcher.Extend(name, j.completeSteps()), CancelHint: "wait for it to finish; the targets are serving"}, nil
 	case run.CancelOperation:
 		if stage == Switched {
-			return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, w.GetId(), "its targets serve", "let the sources serve again with `reverse-traffic` and cancel then, or `complete` it")
+			return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, w.GetId(), "its targets are serving", "run `reverse-traffic` and then cancel, or `complete` the workflow")
 		}
 		cancel := new(reshardv1.CancelArgs)
-		if err := read(args, cancel); err != nil {
+		if err := unmarshalArgs(args, cancel); err != nil {
 			return run.Operation{}, err
 		}
-		return run.Operation{Steps: j.Front.Extend(name, j.cancel(cancel.GetKeepData())), Cancels: true}, nil
+		return run.Operation{Steps: j.Switcher.Extend(name, j.cancelSteps(cancel.GetKeepData())), Cancels: true}, nil
 	}
 	return refuse("it has no operation " + name)
 }
 
-// lead leads statements to the other side: all of them, or those for some types of tablet.
-func (j *Job) lead(name, stage string, args *anypb.Any, refuse func(string) (run.Operation, error)) (run.Operation, error) {
+// switchOperation builds the operation that switches or reverses traffic for all or some tablet types.
+func (j *Job) switchOperation(name, stage string, args *anypb.Any, refuse func(string) (run.Operation, error)) (run.Operation, error) {
 	j.Switching = new(reshardv1.SwitchArgs)
-	if err := read(args, j.Switching); err != nil {
+	if err := unmarshalArgs(args, j.Switching); err != nil {
 		return run.Operation{}, err
 	}
 	var err error
-	if j.types, err = tabletTypes(j.Switching.GetTypes()); err != nil {
+	if j.types, err = parseTabletTypes(j.Switching.GetTypes()); err != nil {
 		return run.Operation{}, err
 	}
-	there := map[string]string{Switch: Switched, Reverse: Running}[name]
+	nextStage := map[string]string{Switch: Switched, Reverse: Running}[name]
 	switch {
-	case !slices.Contains(j.types, writes):
-		// Who is written to has all rows; the others must have been copied first.
-		if stage == there {
-			return run.Operation{Steps: []run.Step{j.leadReads(j.types, false)}, Then: stage}, nil
+	case !slices.Contains(j.types, primaryType):
+		// The shards that take writes have all rows. Reads can move to the others only after the copy is complete.
+		if stage == nextStage {
+			return run.Operation{Steps: []run.Step{j.switchReadsStep(j.types, false)}, NextStage: stage}, nil
 		}
-		return run.Operation{Steps: []run.Step{j.lookStep(), j.leadReads(j.types, true)}, Then: stage}, nil
-	case stage == there && there == Switched:
-		return refuse("its targets serve already")
-	case stage == there:
-		return refuse("its sources serve already")
+		return run.Operation{Steps: []run.Step{j.precheckStep(), j.switchReadsStep(j.types, true)}, NextStage: stage}, nil
+	case stage == nextStage && nextStage == Switched:
+		return refuse("its targets are already serving")
+	case stage == nextStage:
+		return refuse("its sources are already serving")
 	}
-	return run.Operation{Steps: j.turn(), Then: there, WayOut: "let it end, and then turn the traffic back. If the side that served is gone for good, say it once more with --force-unreachable"}, nil
+	return run.Operation{Steps: j.cutoverSteps(), NextStage: nextStage, CancelHint: "wait for it to finish and then reverse traffic; if the previously serving shards are permanently lost, repeat the command with --force-unreachable"}, nil
 }
 
-// read reads an operation's arguments, if there are any.
-func read(args *anypb.Any, into proto.Message) error {
+// unmarshalArgs decodes the arguments of an operation, if it has any.
+func unmarshalArgs(args *anypb.Any, into proto.Message) error {
 	if args == nil {
 		return nil
 	}
@@ -131,34 +131,34 @@ func read(args *anypb.Any, into proto.Message) error {
 	return nil
 }
 
-// leadReads leads the statements that only read, for some types of tablet, to the side that follows or to the one that is written to.
-func (j *Job) leadReads(types []topov1.TabletType, followers bool) run.Step {
-	to := func(followers bool) func(context.Context, *run.Work) error {
+// switchReadsStep returns a step that routes the given read-only tablet types. They go to the movement's current targets if toTargets is true, and otherwise to the shards that take writes.
+func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Step {
+	to := func(toTargets bool) func(context.Context, *run.Work) error {
 		return func(ctx context.Context, w *run.Work) error {
 			m, _, err := j.Movement(ctx)
 			if m == nil || err != nil {
 				return err
 			}
-			change, err := j.Front.Lead(ctx, w, m, types, followers)
+			change, err := j.Switcher.RoutingChange(ctx, w, m, types, toTargets)
 			if err != nil || len(change.Do) == 0 {
 				return err
 			}
-			return w.Act(ctx, j.ID, "lead statements that only read", func(ctx context.Context) error {
+			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
 				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
-				if err == nil && !followers {
-					sleep(ctx, hearTime)
+				if err == nil && !toTargets {
+					sleep(ctx, routingPropagationDelay)
 				}
 				return err
 			})
 		}
 	}
-	what := "statements for replicas go to the side that is written to"
-	if followers {
-		what = "statements for replicas go to the side that follows"
+	changes := "routes replica reads to the shards that take writes"
+	if toTargets {
+		changes = "routes replica reads to the shards that receive the streams"
 	}
-	undo := to(!followers)
-	if !followers {
-		undo = func(context.Context, *run.Work) error { return nil } // who is written to may always be read from
+	undo := to(!toTargets)
+	if !toTargets {
+		undo = func(context.Context, *run.Work) error { return nil } // the shards that take writes are always safe to read
 	}
-	return run.Step{Step: workflow.Step{Name: "lead reads", Changes: what, Tries: tries}, Do: to(followers), Undo: undo}
+	return run.Step{Step: workflow.Step{Name: "lead reads", Changes: changes, Tries: maxStepAttempts}, Do: to(toTargets), Undo: undo}
 }

@@ -25,58 +25,57 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// capability is what agents of both sides must know: that a shard may not serve, and streams.
-const capability = "streams_1"
+// streamsCapability is required of all source and target agents. It covers streams and non-serving shards.
+const streamsCapability = "streams_1"
 
-// room is how much more space the targets must have than the rows take on the sources: indexes that grow in another order, and logs.
-const room = 1.3
+// diskSpaceFactor is the free space that the targets need, relative to the data size on the sources. It allows for indexes that grow in a different order, and for logs.
+const diskSpaceFactor = 1.3
 
-// mingledRoom is that where the rows of several sources come to lie between each other, which leaves pages two thirds full.
-const mingledRoom = 2
+// mergeDiskSpaceFactor applies if rows from several sources are interleaved, which leaves pages two-thirds full.
+const mergeDiskSpaceFactor = 2
 
-// Side reads who reigns over shards, which must all serve, or all not.
-func (d Deps) Side(ctx context.Context, keyspace string, names []string, serving bool) ([]*servers.Primary, error) {
+// Primaries returns the primaries of the named shards. It fails unless every shard has the given serving state.
+func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*servers.Primary, error) {
 	var out []*servers.Primary
 	for _, n := range names {
-		p, err := servers.Find(ctx, d.Topo, keyspace, n)
+		p, err := servers.FindPrimary(ctx, d.Topo, keyspace, n)
 		if err != nil {
 			return nil, err
 		}
 		if p.Shard.GetServing() != serving {
-			what := "does not serve"
+			problem := "is not serving"
 			if !serving {
-				what = "serves already"
+				problem = "is already serving"
 			}
-			return nil, run.NeverHeals(errcode.New(errcode.RefusedByState, p.Path()+" "+what))
+			return nil, run.Permanent(errcode.New(errcode.RefusedByState, p.Path()+" "+problem))
 		}
 		out = append(out, p)
 	}
 	return out, nil
 }
 
-// Database is the name of a keyspace's database on its servers.
+// Database returns the name of a keyspace's database on its servers.
 func (d Deps) Database(ctx context.Context, keyspace string) (string, error) {
 	rec, _, err := d.Topo.Keyspace(ctx, keyspace)
 	return cmp.Or(rec.GetDbName(), keyspace), err
 }
 
-// Ends are the shards of one keyspace as a movement has them.
-func (d Deps) Ends(ctx context.Context, side []*servers.Primary) ([]*reshardv1.MovementEnd, error) {
-	database, err := d.Database(ctx, side[0].Shard.GetKeyspace())
-	return ends(side, database), err
+// MovementEnds converts the shards of one keyspace into sources or targets of a movement.
+func (d Deps) MovementEnds(ctx context.Context, primaries []*servers.Primary) ([]*reshardv1.MovementEnd, error) {
+	database, err := d.Database(ctx, primaries[0].Shard.GetKeyspace())
+	return movementEnds(primaries, database), err
 }
 
-func ends(side []*servers.Primary, database string) []*reshardv1.MovementEnd {
-	out := make([]*reshardv1.MovementEnd, len(side))
-	for i, p := range side {
+func movementEnds(primaries []*servers.Primary, database string) []*reshardv1.MovementEnd {
+	out := make([]*reshardv1.MovementEnd, len(primaries))
+	for i, p := range primaries {
 		out[i] = &reshardv1.MovementEnd{Keyspace: p.Shard.Keyspace, Shard: p.Shard.Name, Database: &database}
 	}
 	return out
 }
 
-// Able asks the agents of all tablets whether they know what is expected of them, and whether the targets have room for tables; all if none are named. A replica that doesn't
-// answer is left out; a primary must.
-func (d Deps) Able(ctx context.Context, sources, targets []*servers.Primary, tables []string) error {
+// CheckTablets checks that all agents support streams and that the targets have disk space for the tables (all tables if the list is empty). It skips unreachable replicas, but primaries must respond.
+func (d Deps) CheckTablets(ctx context.Context, sources, targets []*servers.Primary, tables []string) error {
 	var used uint64
 	var free []*uint64 // of the targets' primaries
 	for i, p := range slices.Concat(sources, targets) {
@@ -85,19 +84,19 @@ func (d Deps) Able(ctx context.Context, sources, targets []*servers.Primary, tab
 			return err
 		}
 		for _, t := range tablets {
-			reigns := t.GetAlias() == p.Tablet.GetAlias()
+			isPrimary := t.GetAlias() == p.Tablet.GetAlias()
 			resp, err := d.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 			if err != nil {
-				if reigns {
-					return fmt.Errorf("the agent of %s, the primary of %s: %w", t.GetAlias(), p.Path(), err)
+				if isPrimary {
+					return fmt.Errorf("read status of %s, the primary of %s: %w", t.GetAlias(), p.Path(), err)
 				}
 				continue
 			}
 			status := resp.Msg.GetStatus()
-			if !slices.Contains(status.GetCapabilities().GetNames(), capability) {
-				return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("the agent of %s is of release %s, which does not know streams: upgrade it first", t.GetAlias(), status.GetAgentVersion())))
+			if !slices.Contains(status.GetCapabilities().GetNames(), streamsCapability) {
+				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("the agent of %s runs release %s, which does not support streams; upgrade it first", t.GetAlias(), status.GetAgentVersion())))
 			}
-			if reigns && i >= len(sources) {
+			if isPrimary && i >= len(sources) {
 				free = append(free, freeBytes(status))
 			}
 		}
@@ -106,26 +105,26 @@ func (d Deps) Able(ctx context.Context, sources, targets []*servers.Primary, tab
 		}
 		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables}))
 		if err != nil {
-			return fmt.Errorf("the tables of %s: %w", p.Path(), err)
+			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
 		}
 		for _, t := range schema.Msg.GetTables() {
 			used += t.GetDataBytes()
 		}
 	}
-	factor, err := roomFor(sources, targets)
+	factor, err := diskFactorFor(sources, targets)
 	if err != nil {
 		return err
 	}
-	return fits(used, factor, free)
+	return checkDiskSpace(used, factor, free)
 }
 
-// roomFor is room or mingledRoom.
-func roomFor(sources, targets []*servers.Primary) (float64, error) {
-	into, err := move.StreamsInto(&reshardv1.Movement{Sources: ends(sources, ""), Targets: ends(targets, "")})
+// diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor otherwise.
+func diskFactorFor(sources, targets []*servers.Primary) (float64, error) {
+	into, err := move.StreamsInto(&reshardv1.Movement{Sources: movementEnds(sources, ""), Targets: movementEnds(targets, "")})
 	if slices.ContainsFunc(into, func(from []int) bool { return len(from) > 1 }) {
-		return mingledRoom, err
+		return mergeDiskSpaceFactor, err
 	}
-	return room, err
+	return diskSpaceFactor, err
 }
 
 func freeBytes(s *tabletv1.FullStatus) *uint64 {
@@ -135,8 +134,8 @@ func freeBytes(s *tabletv1.FullStatus) *uint64 {
 	return s.Server.DiskFreeBytes
 }
 
-// fits refuses rows that take used bytes if the disks of the targets have no room for factor times as many. One whose free bytes are nil is not known, and may have it.
-func fits(used uint64, factor float64, free []*uint64) error {
+// checkDiskSpace fails if the targets together have less than factor times used bytes free. It passes if the free space of any target is unknown (nil).
+func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	var sum uint64
 	for _, f := range free {
 		if f == nil {
@@ -148,24 +147,24 @@ func fits(used uint64, factor float64, free []*uint64) error {
 	if sum >= needed {
 		return nil
 	}
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("the rows take %d MB on the source shards, for which the target shards need %d MB; they have %d MB free", used>>20, needed>>20, sum>>20)))
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("not enough disk space: the rows use %d MB on the source shards, so the target shards need %d MB, but they have %d MB free", used>>20, needed>>20, sum>>20)))
 }
 
-// Document is a keyspace's vschema as it is written; an empty one if there is none.
-func (d Deps) Document(ctx context.Context, keyspace string) (*vschema.Document, error) {
+// VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
+func (d Deps) VSchemaDocument(ctx context.Context, keyspace string) (*vschema.Document, error) {
 	rec, _, err := d.Topo.VSchema(ctx, keyspace)
 	if err != nil && !errors.Is(err, topo.ErrNotFound) {
 		return nil, err
 	}
 	doc, err := vschema.Parse(rec.GetJson())
 	if err != nil {
-		return nil, run.NeverHeals(fmt.Errorf("the vschema of %s: %w", keyspace, err))
+		return nil, run.Permanent(fmt.Errorf("parse vschema of %s: %w", keyspace, err))
 	}
 	return doc, nil
 }
 
-// Counting are the columns of a database that count up by themselves, by the names of their tables.
-func Counting(ctx context.Context, conn *client.Conn, database string) (map[string]string, error) {
+// AutoIncrementColumns returns the AUTO_INCREMENT columns of a database, by table name.
+func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database string) (map[string]string, error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+" AND extra LIKE '%auto_increment%'")
 	out := map[string]string{}
 	for _, r := range rows {
@@ -174,18 +173,18 @@ func Counting(ctx context.Context, conn *client.Conn, database string) (map[stri
 	return out, err
 }
 
-// EachCounts refuses a table whose column counts up on each of several shards that are to have all of its rows.
-func EachCounts(table, column string) error {
-	return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"column %s of table %s counts up, and each shard would give the rows of this reference table other numbers: let applications give them, and take AUTO_INCREMENT out of the column", column, table)))
+// ReferenceAutoIncrementError returns the permanent error for a reference table with an AUTO_INCREMENT column on several shards.
+func ReferenceAutoIncrementError(table, column string) error {
+	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+		"column %s of reference table %s is AUTO_INCREMENT, so each shard would assign different values; supply the values from the application and remove AUTO_INCREMENT", column, table)))
 }
 
-// Placement says by what the rows of a table are placed in a keyspace, or why they can't be moved. It is nil where each shard has all of them.
+// Placement returns the vindex and columns that shard a table in a keyspace, or an error if the table cannot be moved. It returns nil if every shard holds all rows.
 func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
 	return PlacementAs(t, t.Name, func(column string) string { return column }, keyspace, doc)
 }
 
-// PlacementAs is Placement for rows that go into a table of another name, whose columns are known by from; "" if it is none of the table's.
+// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that table to a column of t, or to "" if there is none.
 func PlacementAs(t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
 	if !t.Copyable() {
 		return nil, fmt.Errorf("table %s: %w", t.Name, copy.ErrNoKey)
@@ -198,32 +197,32 @@ func PlacementAs(t *move.Table, as string, from func(column string) string, keys
 		if name == as {
 			known = &d
 		} else if strings.EqualFold(name, as) {
-			return nil, fmt.Errorf("table %s is called %s in the vschema of %s, where gateways look for it: write it in the same way", as, name, keyspace)
+			return nil, fmt.Errorf("table %s is spelled %s in the vschema of %s; use the same case so that gateways can find it", as, name, keyspace)
 		}
 	}
 	switch {
 	case known == nil:
-		return nil, fmt.Errorf("table %s is not in the vschema of %s, so nobody knows where its rows belong: add it with `pelorus vschema apply`", as, keyspace)
+		return nil, fmt.Errorf("table %s is not in the vschema of %s, so its rows cannot be routed; add it with `pelorus vschema apply`", as, keyspace)
 	case known.Type == vschema.TypeReference:
 		return nil, nil
 	case known.Pinned != "" || len(known.ColumnVindexes) == 0:
-		return nil, fmt.Errorf("table %s has no vindex in the vschema of %s that places its rows", as, keyspace)
+		return nil, fmt.Errorf("table %s has no primary vindex in the vschema of %s", as, keyspace)
 	}
-	out := PlacedBy(doc, as)
+	out := PrimaryVindex(doc, as)
 	for i, c := range out.Columns {
 		if out.Columns[i] = from(c); out.Columns[i] == "" {
-			return nil, fmt.Errorf("column %s of table %s, by which the vschema of %s places its rows, is no column of table %s as it is", c, as, keyspace, t.Name)
+			return nil, fmt.Errorf("sharding column %s of table %s in the vschema of %s must be an unmodified column of table %s", c, as, keyspace, t.Name)
 		}
 	}
-	place, err := t.Placed(out)
+	placement, err := t.PlacementFromProto(out)
 	if err != nil {
 		return nil, err
 	}
-	return out, place.Followable()
+	return out, placement.CheckStreamable()
 }
 
-// PlacedBy is the vindex by which a vschema places the rows of a table; nil if it has none.
-func PlacedBy(doc *vschema.Document, table string) *reshardv1.Placement {
+// PrimaryVindex returns the primary vindex of a table in a vschema, or nil if it has none.
+func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
 	list := doc.Tables[table].ColumnVindexes
 	if len(list) == 0 {
 		return nil
@@ -236,43 +235,43 @@ func PlacedBy(doc *vschema.Document, table string) *reshardv1.Placement {
 	return out
 }
 
-// places refuses a switch after the vschema has changed where rows belong: they were copied to where they belonged before.
-func (j *Job) places(ctx context.Context, m *reshardv1.Movement) error {
+// checkVindexesUnchanged rejects a cutover if a primary vindex has changed, because the rows were distributed by the old one.
+func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement) error {
 	from, to := m.GetSources()[0], m.GetTargets()[0]
-	here, err := j.Document(ctx, from.GetKeyspace())
+	sourceDoc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
 	if err != nil {
 		return err
 	}
-	there, err := j.Document(ctx, to.GetKeyspace())
+	targetDoc, err := j.VSchemaDocument(ctx, to.GetKeyspace())
 	if err != nil || len(m.GetTables()) == 0 {
 		return err
 	}
-	return j.on(ctx, from, func(_ *servers.Primary, conn *client.Conn) error {
+	return j.onPrimary(ctx, from, func(_ *servers.Primary, conn *client.Conn) error {
 		list, err := diff.Tables(ctx, conn, from.GetDatabase(), TableNames(m))
 		if err != nil {
 			return err
 		}
 		for _, t := range list {
-			at := tableOf(m, t)
+			at := tableIndex(m, t)
 			for _, side := range []struct {
 				keyspace string
 				doc      *vschema.Document
-				was      *reshardv1.Placement
-			}{{from.GetKeyspace(), here, m.GetTables()[at].GetOnSources()}, {to.GetKeyspace(), there, m.GetTables()[at].GetOnTargets()}} {
-				now, err := Placement(t, side.keyspace, side.doc)
-				if err == nil && proto.Equal(now, side.was) {
+				planned  *reshardv1.Placement
+			}{{from.GetKeyspace(), sourceDoc, m.GetTables()[at].GetOnSources()}, {to.GetKeyspace(), targetDoc, m.GetTables()[at].GetOnTargets()}} {
+				current, err := Placement(t, side.keyspace, side.doc)
+				if err == nil && proto.Equal(current, side.planned) {
 					continue
 				}
-				return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"the vschema of %s says since %s began that the rows of table %s belong elsewhere: put its vindex back as it was, or cancel and begin anew (%v)", side.keyspace, j.ID, t.Name, err)))
+				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere; restore the vindex, or cancel and recreate the workflow (%v)", side.keyspace, j.ID, t.Name, err)))
 			}
 		}
 		return nil
 	})
 }
 
-// Strangers are the tables of a database that a movement does not know: they were made after it began.
-func Strangers(ctx context.Context, conn *client.Conn, database string, m *reshardv1.Movement) ([]string, error) {
+// UnmovedTables returns the tables of a database that are not part of a movement, such as those created after it started.
+func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *reshardv1.Movement) ([]string, error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+value.String(database)+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
 	if err != nil {
 		return nil, err

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestFits: a full disk has no room, and one of which nobody knows may have it.
-func TestFits(t *testing.T) {
+// TestCheckDiskSpace checks that a full disk is rejected and that unknown free space is accepted.
+func TestCheckDiskSpace(t *testing.T) {
 	none, some := proto.Uint64(0), proto.Uint64(100)
 	for name, tt := range map[string]struct {
 		used uint64
@@ -22,17 +22,17 @@ func TestFits(t *testing.T) {
 		"full":                  {1, []*uint64{none}, false},
 		"full, and no rows":     {0, []*uint64{none}, true},
 		"one of two is unknown": {160, []*uint64{some, nil}, true},
-		"nobody tells":          {160, []*uint64{nil, nil}, true},
+		"all unknown":           {160, []*uint64{nil, nil}, true},
 	} {
-		if err := fits(tt.used, room, tt.free); (err == nil) != tt.fits {
+		if err := checkDiskSpace(tt.used, diskSpaceFactor, tt.free); (err == nil) != tt.fits {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// TestRoomFor: more is asked of targets only if one of them has several sources.
-func TestRoomFor(t *testing.T) {
-	side := func(keyspace string, shards ...string) (out []*servers.Primary) {
+// TestDiskFactorFor checks that extra space is required only if a target has several sources.
+func TestDiskFactorFor(t *testing.T) {
+	primaries := func(keyspace string, shards ...string) (out []*servers.Primary) {
 		for _, name := range shards {
 			out = append(out, &servers.Primary{Shard: &topov1.Shard{Keyspace: &keyspace, Name: &name}})
 		}
@@ -42,12 +42,12 @@ func TestRoomFor(t *testing.T) {
 		targets []*servers.Primary
 		want    float64
 	}{
-		"split":            {side("shop", "-40", "40-80", "80-c0", "c0-"), room},
-		"merge":            {side("shop", "-"), mingledRoom},
-		"unaligned":        {side("shop", "-55", "55-aa", "aa-"), mingledRoom},
-		"another keyspace": {side("depot", "-80", "80-"), mingledRoom},
+		"split":            {primaries("shop", "-40", "40-80", "80-c0", "c0-"), diskSpaceFactor},
+		"merge":            {primaries("shop", "-"), mergeDiskSpaceFactor},
+		"unaligned":        {primaries("shop", "-55", "55-aa", "aa-"), mergeDiskSpaceFactor},
+		"another keyspace": {primaries("depot", "-80", "80-"), mergeDiskSpaceFactor},
 	} {
-		if got, err := roomFor(side("shop", "-80", "80-"), tt.targets); got != tt.want || err != nil {
+		if got, err := diskFactorFor(primaries("shop", "-80", "80-"), tt.targets); got != tt.want || err != nil {
 			t.Errorf("%s: %v, want %v: %v", name, got, tt.want, err)
 		}
 	}

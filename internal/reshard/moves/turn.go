@@ -21,141 +21,142 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Facts of a switch. Those with a space at the end are followed by a shard.
+// Keys of the facts that a cutover records. Keys that end in a space are followed by a shard name.
 const (
-	// factLeg is the direction before it.
-	factLeg = "leg"
-	// factEnd is the last position of a source that is written to no more, factStart where a target was when it began to be.
+	// factGeneration is the stream generation before the cutover.
+	factGeneration = "leg"
+	// factEnd is the final position of a source after writes stopped. factStart is the position of a target before it took its first write.
 	factEnd, factStart = "end ", "start "
-	// factLost says that the side that served before does not follow, and has been given up.
-	factLost = "no way back"
+	// factReverseAbandoned records that the operator gave up on reverse replication to the previously serving shards.
+	factReverseAbandoned = "no way back"
 )
 
 const (
-	// closeTime and restTime bound the time for which writes are held before they go on as before: closing the sources, and letting the targets have the rest. closeTries is how
-	// often it is tried to close them: a transaction across shards may be in the middle of its commit just then.
-	closeTime, restTime, closeTries = 3 * time.Second, 3 * time.Second, 4
-	// ShardTime is how much longer closing may take for each shard that has a part in it.
-	ShardTime = 50 * time.Millisecond
-	// heldFor is how long sources are taken for closed after somebody began to close them: agents open them again by themselves, but not before 7 s.
-	heldFor = 5 * time.Second
-	// reopenTime is how long those that do not answer are asked to open again; they find out by themselves later.
-	reopenTime = time.Second
-	// openTime is how long the new side may take to let applications in, before that is said.
-	openTime = 10 * time.Second
+	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered before the cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a cross-shard commit may be in flight.
+	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
+	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
+	PerShardTimeout = 50 * time.Millisecond
+	// writeStopValidity is how long writes are assumed to stay stopped, measured from the start of stopWrites. Agents resume writes on their own, but not within 7 s.
+	writeStopValidity = 5 * time.Second
+	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents resume writes later on their own.
+	resumeWritesTimeout = time.Second
+	// writableTimeout is how long the newly serving shards may take to accept writes before an error is reported.
+	writableTimeout = 10 * time.Second
 )
 
-func (j *Job) lookStep() run.Step {
+func (j *Job) precheckStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "look", Changes: "nothing: it waits until all rows are copied, and little is left to follow", ReadOnly: true, Tries: 2},
-		Do:   j.look,
+		Step: workflow.Step{Name: "look", Changes: "nothing: checks that the copy is complete and waits for low stream lag", ReadOnly: true, Tries: 2},
+		Do:   j.precheck,
 	}
 }
 
-// turn are the steps that let the other side be written to.
-func (j *Job) turn() []run.Step {
-	locks := j.Front.Locks()
-	steps := []run.Step{j.lookStep()}
+// cutoverSteps returns the steps that switch write traffic.
+func (j *Job) cutoverSteps() []run.Step {
+	locks := j.Switcher.Locks()
+	steps := []run.Step{j.precheckStep()}
 	if !j.Switching.GetUnverified() {
 		steps = append(steps, j.verifyStep(true))
 	}
 	return append(steps,
 		run.Step{
-			Step: workflow.Step{Name: "come near", Changes: "nothing but rows in doubt: it waits until the streams are up to date", ReadOnly: true, Tries: tries},
-			Do:   j.comeNear,
+			Step: workflow.Step{Name: "come near", Changes: "recopies rows with conflict keys and waits for the streams to catch up", ReadOnly: true, Tries: maxStepAttempts},
+			Do:   j.reduceLag,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "close", Changes: "the side that serves takes no more writes; gateways hold statements", Urgent: true, Tries: closeTries},
-			Do:   j.close, Undo: j.reopen, Locks: locks, Timeout: closeTime + time.Duration(len(locks))*ShardTime,
+			Step: workflow.Step{Name: "close", Changes: "stops writes on the serving shards; gateways buffer statements", Urgent: true, Tries: stopWritesAttempts},
+			Do:   j.stopWrites, Undo: j.undoStopWrites, Locks: locks, Timeout: stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "catch up", Changes: "the other side gets the last changes", Urgent: true, ReadOnly: true},
-			Do:   j.catchUp, Locks: locks, Timeout: restTime,
+			Step: workflow.Step{Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true, ReadOnly: true},
+			Do:   j.catchUp, Locks: locks, Timeout: finalCatchUpTimeout,
 		},
 		run.Step{
 			Step: workflow.Step{
-				Name: "swap", Changes: "the other side serves, by one change of the topology", Urgent: true, NoReturn: "applications write to the other side: turn the traffic back instead",
+				Name: "swap", Changes: "switches traffic to the new shards in one topology transaction", Urgent: true, NoReturn: "applications already write to the new shards; reverse traffic instead",
 			},
 			Do: j.swap, Done: j.swapped, Write: j.swapChange, Locks: locks,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "open", Changes: "the other side lets applications in", Urgent: true},
-			Do:   j.opened,
+			Step: workflow.Step{Name: "open", Changes: "enables application writes on the new shards", Urgent: true},
+			Do:   j.waitWritable,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "turn streams", Changes: "the side that served follows the one that serves now, so that there is a way back"},
-			Do:   j.turnStreams,
+			Step: workflow.Step{Name: "turn streams", Changes: "starts reverse replication to the previously serving shards"},
+			Do:   j.reverseStreams,
 		},
 	)
 }
 
-// Ended notes where a source is that takes no more writes.
-func Ended(w *run.Work, shard, position string) error {
+// RecordFinalPosition records the position of a source after its writes have stopped.
+func RecordFinalPosition(w *run.Work, shard, position string) error {
 	return w.Set(factEnd+shard, workflow.Text(position))
 }
 
-// close closes the sources, or opens those again that it has closed.
-func (j *Job) close(ctx context.Context, w *run.Work) error {
-	m, err := j.known(ctx, w)
+// stopWrites stops writes on all sources. If that fails, it resumes them.
+func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil {
 		return err
 	}
-	began := time.Now()
-	if !w.Dry() { // an agent that opens a table again changes it
-		if _, j.closedAt, err = j.Movement(ctx); err != nil {
+	start := time.Now()
+	if !w.Dry() { // an agent that removes a write block changes the revision
+		if _, j.stopRevision, err = j.Movement(ctx); err != nil {
 			return err
 		}
 	}
-	if err := j.Front.Close(ctx, w, m); err != nil {
+	if err := j.Switcher.StopWrites(ctx, w, m); err != nil {
 		if w.Dry() {
 			return err
 		}
-		return errors.Join(err, j.open(ctx, w, m))
+		return errors.Join(err, j.resumeWrites(ctx, w, m))
 	}
-	j.closed = began
+	j.writesStoppedAt = start
 	return nil
 }
 
-// held says whether the sources are closed for certain: by this node, a moment ago. Whoever takes over, or was held up itself, does not know who has opened them meanwhile.
-func (j *Job) held() bool { return !j.closed.IsZero() && time.Since(j.closed) < heldFor }
+// writesStopped reports whether writes are known to be stopped, which requires that this node stopped them recently. After a takeover or a pause, they may have been resumed in the meantime.
+func (j *Job) writesStopped() bool {
+	return !j.writesStoppedAt.IsZero() && time.Since(j.writesStoppedAt) < writeStopValidity
+}
 
-// reopen lets the sources be written to again.
-func (j *Job) reopen(ctx context.Context, w *run.Work) error {
+// undoStopWrites resumes writes on the sources during a rollback.
+func (j *Job) undoStopWrites(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	if err := j.open(ctx, w, m); err != nil && ctx.Err() != nil {
+	if err := j.resumeWrites(ctx, w, m); err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return nil // a source that does not answer opens by itself when nobody is at work any more
+	return nil // unreachable sources resume on their own once no cutover is running
 }
 
-func (j *Job) open(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	j.closed = time.Time{}
-	// The time of whoever wanted them closed may be up.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reopenTime)
+func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	j.writesStoppedAt = time.Time{}
+	// The caller's deadline may already have expired.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout)
 	defer cancel()
-	return j.Front.Reopen(ctx, w, m)
+	return j.Switcher.ResumeWrites(ctx, w, m)
 }
 
-// Owns fails for good if this node has lost the workflow. Who opens something after it stood still may open what another has closed since.
-func (j *Job) Owns(ctx context.Context, w *run.Work) error {
-	err := j.Topo.Held(ctx, w.Fence())
+// CheckOwnership returns a permanent error if this node no longer owns the workflow. A node that was paused could otherwise resume writes that the new owner has stopped.
+func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
+	err := j.Topo.CheckLocksHeld(ctx, w.Fence())
 	if errors.Is(err, topo.ErrConflict) {
-		return run.NeverHeals(fmt.Errorf("it is for another node to open it: %w", err))
+		return run.Permanent(fmt.Errorf("cannot resume writes: another control node now owns the workflow: %w", err))
 	}
 	return err
 }
 
-// catchUp waits until the targets have everything, and writes down where they are: from there on the sources will follow them.
+// catchUp waits until the targets reach the sources' final positions. It then records the targets' own positions, from which reverse replication starts.
 func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
-	if !j.held() && !w.Dry() {
-		if err := j.close(ctx, w); err != nil {
+	if !j.writesStopped() && !w.Dry() {
+		if err := j.stopWrites(ctx, w); err != nil {
 			return err
 		}
 	}
-	m, err := j.known(ctx, w)
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
 	}
@@ -167,31 +168,31 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	for i, e := range m.GetSources() {
 		text, ok := w.Facts().Text(factEnd + e.GetShard())
 		if !ok {
-			return run.NeverHeals(fmt.Errorf("nobody knows where %s ended", e.GetShard()))
+			return run.Permanent(fmt.Errorf("the final position of shard %s was not recorded", e.GetShard()))
 		}
 		if ends[i], err = sides.ParsePosition(text); err != nil {
 			return err
 		}
 	}
-	return j.Each(ctx, w, m.GetTargets(), "has the last changes", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		if err := sides.Reach(ctx, conn, m, into[at], ends); err != nil {
+	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		if err := sides.WaitForStreams(ctx, conn, m, into[at], ends); err != nil {
 			return err
 		}
-		if err := sides.Mend(ctx, conn, m, at, func(ctx context.Context) (*sides.Sides, error) { return j.openSides(ctx, m, false) }); err != nil {
+		if err := sides.ResolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*sides.Sessions, error) { return j.openSessions(ctx, m, false) }); err != nil {
 			return err
 		}
-		now, err := feed.Position(ctx, conn)
+		position, err := feed.Position(ctx, conn)
 		if err != nil {
 			return err
 		}
-		return w.Set(factStart+p.Shard.GetName(), workflow.Text(now.String()))
+		return w.Set(factStart+p.Shard.GetName(), workflow.Text(position.String()))
 	})
 }
 
-// swap lets the other side serve.
+// swap commits the cutover in the topology.
 func (j *Job) swap(ctx context.Context, w *run.Work) error {
-	if !w.Dry() && (w.Attempt() > 1 || !j.held()) { // somebody may have opened the sources again meanwhile
-		if err := j.close(ctx, w); err != nil {
+	if !w.Dry() && (w.Attempt() > 1 || !j.writesStopped()) { // writes may have been resumed in the meantime
+		if err := j.stopWrites(ctx, w); err != nil {
 			return err
 		}
 		if err := j.catchUp(ctx, w); err != nil {
@@ -202,13 +203,13 @@ func (j *Job) swap(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	return w.Act(ctx, j.ID, "let the other side serve", func(ctx context.Context) error {
+	return w.Act(ctx, j.ID, "switch traffic", func(ctx context.Context) error {
 		_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
 		return err
 	})
 }
 
-// swapChange is all of it in one transaction: who serves, and the direction of the rows.
+// swapChange returns one topology transaction that changes the routing and reverses the movement.
 func (j *Job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) {
 	m, rev, err := j.Movement(ctx)
 	switch {
@@ -217,51 +218,50 @@ func (j *Job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) 
 	case m == nil && w.Dry():
 		return topo.Change{}, nil
 	case m == nil:
-		return topo.Change{}, run.NeverHeals(fmt.Errorf("the topology does not know any more what %s moves", j.ID))
-	case (!j.held() || rev != j.closedAt) && !w.Dry():
-		return topo.Change{}, errors.New("the sources may have been opened again")
+		return topo.Change{}, run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
+	case (!j.writesStopped() || rev != j.stopRevision) && !w.Dry():
+		return topo.Change{}, errors.New("writes may have been resumed on the sources")
 	}
-	front, err := j.Front.Lead(ctx, w, m, j.types, true)
+	routing, err := j.Switcher.RoutingChange(ctx, w, m, j.types, true)
 	if err != nil {
 		return topo.Change{}, err
 	}
-	move.Turn(m)
+	move.Reverse(m)
 	m.State = reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum()
 	out, err := topo.MovementChange(m, rev)
-	out.If, out.Do = append(out.If, front.If...), append(out.Do, front.Do...)
+	out.If, out.Do = append(out.If, routing.If...), append(out.Do, routing.Do...)
 	return out, err
 }
 
-// swapped says whether the other side serves.
+// swapped reports whether the cutover has been committed.
 func (j *Job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 	m, _, err := j.Movement(ctx)
-	before, known := w.Facts().Number(factLeg)
+	before, known := w.Facts().Number(factGeneration)
 	if err != nil || m == nil || !known {
 		return fact.Unknown
 	}
 	return fact.Of(int64(m.GetLeg()) > before)
 }
 
-// opened waits until the new side lets applications in.
-func (j *Job) opened(ctx context.Context, w *run.Work) error {
-	m, err := j.known(ctx, w)
+// waitWritable waits until the newly serving shards accept writes.
+func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, openTime)
+	ctx, cancel := context.WithTimeout(ctx, writableTimeout)
 	defer cancel()
-	return j.Front.Opened(ctx, w, m)
+	return j.Switcher.WaitWritable(ctx, w, m)
 }
 
-// turnStreams lets the old side follow the new one. The streams of the old direction are removed first of all: what they still might read from the old side is what
-// the new streams write there.
-func (j *Job) turnStreams(ctx context.Context, w *run.Work) error {
-	m, err := j.known(ctx, w)
+// reverseStreams starts reverse replication. It removes the streams of the old direction first, because they would otherwise send the reverse streams' writes back.
+func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		return err
 	}
-	if err := j.Each(ctx, w, m.GetSources(), "forget the streams into it", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return forStreams(ctx, conn, m, apply.Drop)
+	if err := j.Each(ctx, w, m.GetSources(), "remove incoming streams", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
+		return forEachStream(ctx, conn, m, apply.DropStream)
 	}); err != nil {
 		return err
 	}
@@ -269,38 +269,38 @@ func (j *Job) turnStreams(ctx context.Context, w *run.Work) error {
 	for i, e := range m.GetSources() {
 		text, ok := w.Facts().Text(factStart + e.GetShard())
 		if !ok {
-			return run.NeverHeals(fmt.Errorf("nobody knows where %s began to serve", e.GetShard()))
+			return run.Permanent(fmt.Errorf("the position at which shard %s started serving was not recorded", e.GetShard()))
 		}
 		if starts[i], err = sides.ParsePosition(text); err != nil {
 			return err
 		}
 	}
-	progress := copy.Copied
+	progress := copy.CopiedProgress
 	if !move.AcrossKeyspaces(m) {
 		_, revision, err := j.Movement(ctx)
 		if err != nil {
 			return err
 		}
-		progress = copy.Succeeds(revision)
+		progress = copy.SuccessorProgress(revision)
 	}
-	if err := j.putStreams(ctx, w, m, starts, progress); err != nil {
-		return j.giveUp(ctx, w, err)
+	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
+		return j.abandonReverseReplication(ctx, w, err)
 	}
-	return j.set(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
+	return j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
 }
 
-// giveUp ends a switch without a way back if a person has said so: why is the reason for which the side that served can't follow. It gets the time of a failover all the same.
-func (j *Job) giveUp(ctx context.Context, w *run.Work, why error) error {
+// abandonReverseReplication finishes a cutover without reverse replication if the operator passed --force-unreachable. cause is why it could not be started. The step is still retried for long enough to outlast a failover.
+func (j *Job) abandonReverseReplication(ctx context.Context, w *run.Work, cause error) error {
 	args := new(reshardv1.SwitchArgs)
 	if err := w.Args(args); err != nil {
 		return err
 	}
-	if !args.GetForceUnreachable() || w.Attempt() < tries || ctx.Err() != nil {
-		return fmt.Errorf("the side that served does not follow yet. If it is gone for good, say it once more with --force-unreachable, which ends the switch without a way back: %w", why)
+	if !args.GetForceUnreachable() || w.Attempt() < maxStepAttempts || ctx.Err() != nil {
+		return fmt.Errorf("cannot start reverse replication; if the previously serving shards are permanently lost, repeat the command with --force-unreachable to finish without it, after which traffic cannot be reversed: %w", cause)
 	}
-	if err := j.leadReads(reads, false).Do(ctx, w); err != nil { // what is read there grows ever older
+	if err := j.switchReadsStep(readTypes, false).Do(ctx, w); err != nil { // reads on the old shards would become increasingly stale
 		return err
 	}
-	w.Note(j.ID, "there is no way back: the side that served before lacks what is written from now on")
-	return w.Set(factLost, workflow.Flag(true))
+	w.Note(j.ID, "reverse replication was abandoned: the previously serving shards will not receive new writes")
+	return w.Set(factReverseAbandoned, workflow.Flag(true))
 }

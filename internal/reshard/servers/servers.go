@@ -1,6 +1,3 @@
-// Package servers is how workflows on data reach the servers of a shard: by SQL, as the account of streams, on the primary that the topology names.
-//
-// It decides nothing, and changes nothing by itself.
 package servers
 
 import (
@@ -20,26 +17,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// Dial opens a session on a tablet's server, prepared for package move.
+// Dial opens a session on a tablet's server, initialized with move.SessionSQL.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
-		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User, Password: login.Password, InitSQL: move.Session(),
+		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User, Password: login.Password, InitSQL: move.SessionSQL(),
 	})
 }
 
-// Primary is who reigns over a shard, as the topology said.
+// Primary is the primary of a shard, as read from the topology.
 type Primary struct {
 	Shard  *topov1.Shard
 	Tablet *topov1.Tablet
-	// Revision is that of the shard's record.
+	// Revision is the revision of the shard record.
 	Revision int64
 }
 
-// Path is KEYSPACE/SHARD.
+// Path returns KEYSPACE/SHARD.
 func (p *Primary) Path() string { return p.Shard.GetKeyspace() + "/" + p.Shard.GetName() }
 
-// Find reads who reigns over a shard; without anybody it is the error NoPrimary.
-func Find(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Primary, error) {
+// FindPrimary reads the primary of a shard from the topology. It returns errcode.NoPrimary if there is none.
+func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Primary, error) {
 	rec, rev, err := t.Shard(ctx, keyspace, shard)
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, errcode.Wrap(errcode.RecordMissing, err, "shard", keyspace+"/"+shard)
@@ -52,16 +49,16 @@ func Find(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Primary, 
 	}
 	tablet, _, err := t.Tablet(ctx, keyspace, shard, rec.GetPrimary())
 	if err != nil {
-		return nil, fmt.Errorf("the primary of %s/%s: %w", keyspace, shard, err)
+		return nil, fmt.Errorf("read the primary tablet of %s/%s: %w", keyspace, shard, err)
 	}
 	return &Primary{Shard: rec, Tablet: tablet, Revision: rev}, nil
 }
 
-// ErrClosed says that a primary takes no writes: it may have handed its reign over, and then is behind itself.
-var ErrClosed = errors.New("the primary is closed to writes")
+// ErrReadOnly indicates that a primary is read-only. It may have been demoted, in which case its position is stale.
+var ErrReadOnly = errors.New("the primary is read-only")
 
-// State reads what a server says of itself.
-func State(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor.State, error) {
+// ServerState returns the flavor and state of a server.
+func ServerState(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor.State, error) {
 	fl, _, err := flavor.Detect(conn.ServerVersion())
 	if err != nil {
 		return nil, flavor.State{}, err
@@ -79,16 +76,16 @@ func State(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor.State
 	return fl, fl.ParseState(state), nil
 }
 
-// Position reads where a server is. With open it must be an open primary: else ErrClosed.
-func Position(ctx context.Context, conn *client.Conn, open bool) (gtid.Position, error) {
-	fl, st, err := State(ctx, conn)
+// ExecutedPosition returns the executed GTID position of a server. If requireWritable is true, it returns ErrReadOnly for a read-only server.
+func ExecutedPosition(ctx context.Context, conn *client.Conn, requireWritable bool) (gtid.Position, error) {
+	fl, st, err := ServerState(ctx, conn)
 	switch {
 	case err != nil:
 		return gtid.Position{}, err
-	case open && st.ReadOnly != nil && *st.ReadOnly:
-		return gtid.Position{}, ErrClosed
+	case requireWritable && st.ReadOnly != nil && *st.ReadOnly:
+		return gtid.Position{}, ErrReadOnly
 	case st.Executed == nil:
-		return gtid.Position{}, errcode.New(errcode.EvidenceMissing, "where a server is")
+		return gtid.Position{}, errcode.New(errcode.EvidenceMissing, "which GTID position the server has executed")
 	}
-	return gtid.Parse(fl.Family(), *st.Executed)
+	return gtid.Parse(fl.Kind(), *st.Executed)
 }

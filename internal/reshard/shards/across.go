@@ -19,72 +19,71 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// A transaction across shards that is being committed has a record on each of its servers but one, until it is committed there. A server that is closed before that keeps the record, which
-// then says what is still to be written there, and nobody would write it where the rows are by now. So no commit across shards begins shortly before the servers are closed.
+// A cross-shard commit keeps a redo record on every participant but one until that participant commits. If a source were fenced in between, the record would remain there, and its changes would never reach the shard that now owns the rows. New cross-shard commits are therefore paused shortly before the sources are fenced.
 
 const (
-	// settleTime is how long those get that are under way when nothing is held up: one whose gateway has died is finished by the agents within seconds.
-	settleTime = 5 * time.Second
-	// pauseTime is the same while others are kept from beginning, and gateTime for how long they are at most: more than it takes to close the servers.
-	pauseTime, gateTime = time.Second, 4 * time.Second
-	// asked is how many shards are asked at the same time.
-	asked = 16
-	// lockTime is how long whoever commits may keep a gate from being shut: it keeps all others waiting.
-	lockTime = time.Second
+	// precheckCommitTimeout limits the wait for in-flight commits while no traffic is blocked. If a gateway has crashed, the agents complete its commits within seconds.
+	precheckCommitTimeout = 5 * time.Second
+	// pausedCommitTimeout limits that wait while new commits are paused. The pause expires after commitPauseDuration, which is longer than it takes to fence the sources.
+	pausedCommitTimeout, commitPauseDuration = time.Second, 4 * time.Second
+	// maxConcurrentShards limits how many shards are queried at once.
+	maxConcurrentShards = 16
+	// triggerLockTimeout limits how long creating the pause trigger waits for a committing transaction. All other commits queue behind it.
+	triggerLockTimeout = time.Second
 )
 
-// pause keeps transactions across shards from beginning to commit, and waits for those that have begun.
-func (j *job) pause(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	// One by one: transactions on several of these servers would wait here for one gate and keep another from being shut.
+// pauseCrossShardCommits blocks new cross-shard commits and waits for those in flight.
+func (j *job) pauseCrossShardCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	// Pause one shard at a time. Otherwise a transaction could wait behind the trigger DDL on one shard while it blocks that DDL on another.
 	for i := range m.GetSources() {
-		if err := j.Each(ctx, w, m.GetSources()[i:i+1], "begins no commit across shards", j.shut); err != nil {
+		if err := j.Each(ctx, w, m.GetSources()[i:i+1], "pause cross-shard commits", j.pauseRedoInserts); err != nil {
 			return err
 		}
 	}
-	return j.decided(ctx, w, m, pauseTime)
+	return j.waitForCommits(ctx, w, m, pausedCommitTimeout)
 }
 
-// shut keeps new records from a server. One that is closed already gets none.
-func (j *job) shut(ctx context.Context, _ int, p *servers.Primary, conn *client.Conn) error {
-	_, st, err := servers.State(ctx, conn)
+// pauseRedoInserts blocks new redo records on a server. A read-only server needs no block.
+func (j *job) pauseRedoInserts(ctx context.Context, _ int, p *servers.Primary, conn *client.Conn) error {
+	_, st, err := servers.ServerState(ctx, conn)
 	if err != nil || st.ReadOnly != nil && *st.ReadOnly {
 		return err
 	}
-	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND", int((gateTime+time.Duration(len(j.Locks()))*moves.ShardTime).Seconds())))
+	_, rows, err := conn.QueryAll(ctx, fmt.Sprintf("SELECT UTC_TIMESTAMP() + INTERVAL %d SECOND", int((commitPauseDuration+time.Duration(len(j.Locks()))*moves.PerShardTimeout).Seconds())))
 	if err != nil {
 		return err
 	}
-	return j.administer(ctx, p, gate.ResumeInserts(flavor.Sidecar, redo.Table), gate.PauseInserts(flavor.Sidecar, redo.Table, rows[0][0].String()))
+	return j.execAsAdmin(ctx, p, gate.ResumeInsertsSQL(flavor.Sidecar, redo.Table), gate.PauseInsertsSQL(flavor.Sidecar, redo.Table, rows[0][0].String()))
 }
 
-// administer runs statements that the account for streams may not.
-func (j *job) administer(ctx context.Context, p *servers.Primary, statements ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, lockTime)
+// execAsAdmin runs statements that the stream account is not allowed to run.
+func (j *job) execAsAdmin(ctx context.Context, p *servers.Primary, statements ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, triggerLockTimeout)
 	defer cancel()
 	for _, sql := range statements {
-		if _, err := j.AskAdministrator(ctx, p, sql); err != nil {
+		if _, err := j.AdminQuery(ctx, p, sql); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// admit undoes pause on one side.
-func (j *job) admit(ctx context.Context, w *run.Work, side []*reshardv1.MovementEnd) error {
-	return j.Each(ctx, w, side, "commits across shards", func(ctx context.Context, _ int, p *servers.Primary, _ *client.Conn) error {
-		return j.administer(ctx, p, gate.ResumeInserts(flavor.Sidecar, redo.Table))
+// resumeCrossShardCommits undoes pauseCrossShardCommits on the given shards.
+func (j *job) resumeCrossShardCommits(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd) error {
+	return j.Each(ctx, w, shards, "resume cross-shard commits", func(ctx context.Context, _ int, p *servers.Primary, _ *client.Conn) error {
+		return j.execAsAdmin(ctx, p, gate.ResumeInsertsSQL(flavor.Sidecar, redo.Table))
 	})
 }
 
-// decided waits until no source has a record of a commit that has begun by now. 0 is no time at all.
-func (j *job) decided(ctx context.Context, w *run.Work, m *reshardv1.Movement, limit time.Duration) error {
-	return j.Each(ctx, w, m.GetSources(), "has no commit across shards under way", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
-		return moves.Decided(ctx, conn, limit)
+// waitForCommits waits until the current redo records on all sources are gone. A zero timeout checks without waiting.
+func (j *job) waitForCommits(ctx context.Context, w *run.Work, m *reshardv1.Movement, timeout time.Duration) error {
+	return j.Each(ctx, w, m.GetSources(), "wait for cross-shard commits", func(ctx context.Context, _ int, _ *servers.Primary, conn *client.Conn) error {
+		return moves.WaitForCrossShardCommits(ctx, conn, timeout)
 	})
 }
 
-// lookElsewhere fails while a shard that serves has the record of a transaction whose decision is on one of those that are to be removed.
-func (j *job) lookElsewhere(ctx context.Context, w *run.Work) error {
+// checkNoDependentTransactions fails while a serving shard has a redo record whose commit decision is stored on a shard that is about to be removed.
+func (j *job) checkNoDependentTransactions(ctx context.Context, w *run.Work) error {
 	if force, err := j.Force(w); force || err != nil || w.Dry() {
 		return err
 	}
@@ -97,7 +96,7 @@ func (j *job) lookElsewhere(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(asked)
+	g.SetLimit(maxConcurrentShards)
 	for _, k := range keyspaces {
 		list, err := j.Topo.Shards(ctx, k)
 		if err != nil {
@@ -109,18 +108,18 @@ func (j *job) lookElsewhere(ctx context.Context, w *run.Work) error {
 				continue
 			}
 			g.Go(func() error {
-				p, err := servers.Find(ctx, j.Topo, k, s.GetName())
+				p, err := servers.FindPrimary(ctx, j.Topo, k, s.GetName())
 				if err != nil {
 					return err
 				}
 				conn, err := servers.Dial(ctx, p.Tablet, j.Login)
 				if err != nil {
-					return fmt.Errorf("ask %s whether a transaction across shards waits for a decision there: %w", path, err)
+					return fmt.Errorf("check %s for unresolved cross-shard transactions: %w", path, err)
 				}
 				defer conn.Close()
-				_, rows, err := conn.QueryAll(ctx, redo.CountOf(removed))
+				_, rows, err := conn.QueryAll(ctx, redo.CountByCoordinators(removed))
 				if err == nil && rows[0][0].String() != "0" {
-					err = fmt.Errorf("%s transactions across shards on %s wait for a decision that is there: `pelorus transaction list %s`", rows[0][0], path, path)
+					err = fmt.Errorf("%s cross-shard transactions on %s need a commit decision from a shard that would be removed; see `pelorus transaction list %s`", rows[0][0], path, path)
 				}
 				return err
 			})

@@ -1,7 +1,6 @@
-// Package shards is a kind of workflow: it gives the rows of some shards to other shards of the same key ranges, while applications go on. The steps are those of package moves;
-// here is known which shards fit together, and how gateways and servers are told which of them serve.
+// Package reshard implements the workflow that moves rows online from one set of shards to another with the same key range. The common steps are in package migrate. This package validates the shards and switches their serving state.
 //
-// A target shard stays in the topology whatever happens.
+// Target shards are never removed from the topology, even if the workflow is canceled.
 package shards
 
 import (
@@ -19,13 +18,13 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Kind is the kind's name.
+// Kind is the name of the workflow kind.
 const Kind = "reshard"
 
-// MaxShards bounds both sides together: their records change in one transaction.
+// MaxShards limits the total number of source and target shards, because their records change in one topology transaction.
 const MaxShards = 80
 
-// Kinds returns the kind.
+// Kinds returns the reshard workflow kind.
 func Kinds(d moves.Deps) []run.Kind { return []run.Kind{kind{d}} }
 
 type kind struct{ moves.Deps }
@@ -40,20 +39,20 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 || n > MaxShards {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("name source shards and target shards, at most %d together", MaxShards))
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
 	}
 	j := &job{Job: &moves.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: moves.EarlyIndexes(spec)}, spec: spec}
-	j.Front = j
+	j.Switcher = j
 	return j.Job.Operation(w, name, args)
 }
 
-// job is one operation.
+// job holds the state of one operation.
 type job struct {
 	*moves.Job
 	spec *reshardv1.ReshardSpec
 }
 
-// Locks implements moves.Front.
+// Locks implements migrate.TrafficSwitcher.
 func (j *job) Locks() []string {
 	return j.locks(slices.Concat(j.spec.GetSourceShards(), j.spec.GetTargetShards()))
 }
@@ -66,16 +65,16 @@ func (j *job) locks(shards []string) []string {
 	return out
 }
 
-// Extend implements moves.Front.
+// Extend implements migrate.TrafficSwitcher.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	if operation != moves.Complete || !j.Completing.GetRemoveShards() {
 		return steps
 	}
 	return append(append([]run.Step{{
-		Step: workflow.Step{Name: "look elsewhere", Changes: "nothing: it makes sure that no transaction on other shards waits for a decision that is on the old ones", ReadOnly: true, Tries: 3},
-		Do:   j.lookElsewhere,
+		Step: workflow.Step{Name: "look elsewhere", Changes: "nothing: checks that no transaction on another shard needs a commit decision from the old shards", ReadOnly: true, Tries: 3},
+		Do:   j.checkNoDependentTransactions,
 	}}, steps...), run.Step{
-		Step: workflow.Step{Name: "remove shards", Changes: "the old shards' servers are stopped, and they and their tablets leave the topology"},
+		Step: workflow.Step{Name: "remove shards", Changes: "stops the old shards' servers and removes the shards and their tablets from the topology"},
 		Do:   j.removeShards, Locks: j.locks(j.spec.GetSourceShards()),
 	})
 }

@@ -11,7 +11,7 @@ import (
 func TestCheck(t *testing.T) {
 	for _, c := range []struct{ from, to, want string }{
 		{"-", "-80 80-", ""}, {"-80 80-", "-40 40-c0 c0-", ""}, {"40-80 -40", "-20 20-80", ""},
-		{"-", "-80", "both must have the same"}, {"-80 c0-", "-", "leave a gap or overlap"}, {"-80 40-", "-", "leave a gap or overlap"}, {"-80 80-", "-80 80-c0 c0-", "on both sides"},
+		{"-", "-80", "both must have the same"}, {"-80 c0-", "-", "leave a gap or overlap"}, {"-80 40-", "-", "leave a gap or overlap"}, {"-80 80-", "-80 80-c0 c0-", "both a source and a target"},
 		{"", "-", "must be named"}, {"-", "", "must be named"}, {"x", "-", "shard x"},
 	} {
 		err := shards.Check(&reshardv1.ReshardSpec{SourceShards: strings.Fields(c.from), TargetShards: strings.Fields(c.to)})

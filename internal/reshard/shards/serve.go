@@ -25,129 +25,129 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// Facts of a switch: for each shard that is closed its reign's term, and what its record says of sessions.
+// factTerm and factIdle, followed by a shard name, hold the primary term in which the shard was fenced and the sessions that were idle at that time.
 const factTerm, factIdle = "term ", "idle "
 
 const (
-	// drain is how long a transaction in progress gets to end by itself before its connection is cut.
-	drain = time.Second
-	// callTime bounds one call of an agent beyond that.
-	callTime = time.Second
+	// drainTimeout is how long an open transaction may run before its connection is killed.
+	drainTimeout = time.Second
+	// agentCallTimeout limits an agent RPC, in addition to drainTimeout.
+	agentCallTimeout = time.Second
 )
 
-// Look implements moves.Front: tables that were made since the beginning are not moved.
-func (j *job) Look(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+// Precheck implements migrate.TrafficSwitcher. It rejects tables created since the workflow started, because they are not moved.
+func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if w.Dry() {
 		return nil
 	}
-	if err := j.nothingElse(ctx, w, m); err != nil {
+	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
-	if err := j.decided(ctx, w, m, settleTime); err != nil {
+	if err := j.waitForCommits(ctx, w, m, precheckCommitTimeout); err != nil {
 		return err
 	}
-	return j.admit(ctx, w, m.GetTargets())
+	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
 }
 
-// nothingElse refuses a switch that would leave tables behind of which the movement does not know.
-func (j *job) nothingElse(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.Each(ctx, w, m.GetSources(), "has no other tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		others, err := moves.Strangers(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+// checkNoNewTables rejects a cutover that would leave behind tables that are not part of the movement.
+func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.Each(ctx, w, m.GetSources(), "check for new tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		others, err := moves.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 		if err == nil && len(others) > 0 {
-			err = run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-				"%s has tables that were made after %s began, and are not moved: %s. Drop them and make them again when the other shards serve, or cancel and begin anew",
+			err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+				"%s has tables that were created after %s started and are not being moved: %s; drop them and recreate them after switching traffic, or cancel and recreate the workflow",
 				p.Path(), j.ID, strings.Join(others, ", "))))
 		}
 		return err
 	})
 }
 
-// Close implements moves.Front: it fences the servers that serve, as a planned reparent does.
-func (j *job) Close(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+// StopWrites implements migrate.TrafficSwitcher. It fences the serving primaries as a planned reparent does.
+func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if !w.Dry() {
-		if err := j.pause(ctx, w, m); err != nil {
+		if err := j.pauseCrossShardCommits(ctx, w, m); err != nil {
 			return err
 		}
 	}
-	err := w.Each(ctx, moves.Names(m.GetSources()), run.Enough{}, "takes no more writes", func(ctx context.Context, shard string) error {
-		p, err := servers.Find(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+	err := w.Each(ctx, moves.ShardNames(m.GetSources()), run.Quorum{}, "stop writes", func(ctx context.Context, shard string) error {
+		p, err := servers.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
 		if err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(ctx, drain+callTime)
+		ctx, cancel := context.WithTimeout(ctx, drainTimeout+agentCallTimeout)
 		defer cancel()
-		resp, err := j.Agents.Agent(p.Tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drain)}))
+		resp, err := j.Agents.Agent(p.Tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
 		if err != nil {
 			return err
 		}
 		if resp.Msg.Position == nil {
-			return errors.New("its agent did not say the last position")
+			return errors.New("the agent did not report a final position")
 		}
 		if n := resp.Msg.GetPreparedXa(); n > 0 {
-			return run.NeverHeals(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d prepared XA transactions are undecided there: commit them or roll them back (XA RECOVER)", n)))
+			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)", n)))
 		}
 		idle, err := proto.Marshal(&topov1.HandOver{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
 		if err != nil {
 			return err
 		}
-		return errors.Join(moves.Ended(w, shard, resp.Msg.GetPosition()), w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))), w.Set(factIdle+shard, workflow.Data(idle)))
+		return errors.Join(moves.RecordFinalPosition(w, shard, resp.Msg.GetPosition()), w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))), w.Set(factIdle+shard, workflow.Data(idle)))
 	})
 	if err != nil || w.Dry() {
 		return err
 	}
-	if err := j.nothingElse(ctx, w, m); err != nil {
+	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
-	return j.decided(ctx, w, m, 0)
+	return j.waitForCommits(ctx, w, m, 0)
 }
 
-// Reopen implements moves.Front.
-func (j *job) Reopen(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	err := w.Each(ctx, moves.Names(m.GetSources()), run.Enough{}, "serves on", func(ctx context.Context, shard string) error {
+// ResumeWrites implements migrate.TrafficSwitcher.
+func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	err := w.Each(ctx, moves.ShardNames(m.GetSources()), run.Quorum{}, "resume writes", func(ctx context.Context, shard string) error {
 		return moves.Await(ctx, func() error {
-			p, err := servers.Find(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+			p, err := servers.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
 			if err != nil {
 				return err
 			}
-			if err := j.Owns(ctx, w); err != nil {
+			if err := j.CheckOwnership(ctx, w); err != nil {
 				return err
 			}
 			_, err = j.Agents.Agent(p.Tablet).UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Shard.Term}))
 			if connect.CodeOf(err) == connect.CodeFailedPrecondition {
-				return nil // another reign has begun
+				return nil // a new primary term has started
 			}
 			return err
 		})
 	})
 	if err == nil && !w.Dry() {
-		_ = j.admit(ctx, w, m.GetSources()) // where it fails, commits begin again after gateTime
+		_ = j.resumeCrossShardCommits(ctx, w, m.GetSources()) // on failure the pause expires after commitPauseDuration
 	}
 	return err
 }
 
-// Lead implements moves.Front by the records of both sides.
-func (j *job) Lead(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
-	written := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
+// RoutingChange implements migrate.TrafficSwitcher by updating the source and target shard records.
+func (j *job) RoutingChange(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
+	switchesWrites := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	facts := w.Facts()
 	changes := make([]topo.Change, len(m.GetSources())+len(m.GetTargets()))
 	var g errgroup.Group
 	for i, e := range slices.Concat(m.GetSources(), m.GetTargets()) {
 		g.Go(func() error {
 			rec, rev, err := j.Topo.Shard(ctx, e.GetKeyspace(), e.GetShard())
-			if errors.Is(err, topo.ErrNotFound) && !written {
-				return nil // nobody sends anything there
+			if errors.Is(err, topo.ErrNotFound) && !switchesWrites {
+				return nil // a deleted shard gets no traffic
 			}
 			if err != nil {
 				return err
 			}
 			before := proto.CloneOf(rec)
 			source := i < len(m.GetSources())
-			if written && source {
-				if err := hand(rec, facts); err != nil && !w.Dry() {
+			if switchesWrites && source {
+				if err := endServingTerm(rec, facts); err != nil && !w.Dry() {
 					return err
 				}
 			}
-			topo.Serve(rec, source != targets, types...)
+			topo.SetServing(rec, source != targets, types...)
 			if !proto.Equal(before, rec) {
 				changes[i], err = topo.ShardChange(rec, rev)
 			}
@@ -164,29 +164,29 @@ func (j *job) Lead(ctx context.Context, w *run.Work, m *reshardv1.Movement, type
 	return out, nil
 }
 
-// hand ends the reign under which a shard served. The same tablet reigns on, in a term in which applications are kept out.
-func hand(rec *topov1.Shard, facts workflow.Facts) error {
+// endServingTerm ends the primary term in which a shard served. The same tablet stays primary in the next term, with the application account locked.
+func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	term, _ := facts.Number(factTerm + rec.GetName())
 	if uint64(term) != rec.GetTerm() {
-		return fmt.Errorf("%s/%s is in term %d, and was closed in term %d", rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
+		return fmt.Errorf("%s/%s is in term %d but was fenced in term %d", rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
 	}
 	data, ok := facts.Data(factIdle + rec.GetName())
 	if !ok {
-		return run.NeverHeals(errors.New("nobody knows how its reign has ended"))
+		return run.Permanent(errors.New("the result of fencing the primary was not recorded"))
 	}
 	rec.HandOver = new(topov1.HandOver)
 	if err := proto.Unmarshal(data, rec.HandOver); err != nil {
-		return run.NeverHeals(err)
+		return run.Permanent(err)
 	}
 	rec.Term = proto.Uint64(rec.GetTerm() + 1)
 	return nil
 }
 
-// Opened implements moves.Front. The agents of the new primaries see to it by themselves.
-func (j *job) Opened(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return w.Each(ctx, moves.Names(m.GetSources()), run.Enough{}, "lets applications in", func(ctx context.Context, shard string) error {
+// WaitWritable implements migrate.TrafficSwitcher. The agents of the newly serving primaries enable writes on their own.
+func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return w.Each(ctx, moves.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted", func(ctx context.Context, shard string) error {
 		return moves.Await(ctx, func() error {
-			p, err := servers.Find(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+			p, err := servers.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
 			if err != nil {
 				return err
 			}
@@ -194,27 +194,27 @@ func (j *job) Opened(ctx context.Context, w *run.Work, m *reshardv1.Movement) er
 			if err != nil {
 				return err
 			}
-			if !letsIn(resp.Msg.GetStatus()) {
-				return fmt.Errorf("the primary %s %s does not let applications in yet", p.Path(), p.Tablet.GetAlias())
+			if !acceptsWrites(resp.Msg.GetStatus()) {
+				return fmt.Errorf("the primary of %s, %s, does not accept application writes yet", p.Path(), p.Tablet.GetAlias())
 			}
 			return nil
 		})
 	})
 }
 
-// letsIn says whether applications certainly can log in and write.
-func letsIn(s *tabletv1.FullStatus) bool {
+// acceptsWrites reports whether the status confirms that applications can log in and write.
+func acceptsWrites(s *tabletv1.FullStatus) bool {
 	server := s.GetServer()
 	return s != nil && s.Closed != nil && !s.GetClosed() && server != nil && server.ReadOnly != nil && !server.GetReadOnly()
 }
 
-// removeShards stops the old shards' servers, which nobody could reach any more otherwise, and then removes the records. What can't be stopped stays.
+// removeShards stops the old shards' servers, which could not be managed afterward, and then deletes their records. A shard whose servers cannot be stopped stays in the topology.
 func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 	force, err := j.Force(w)
 	if err != nil {
 		return err
 	}
-	return w.Each(ctx, j.spec.GetSourceShards(), run.Enough{}, "stop its servers and remove its records", func(ctx context.Context, shard string) error {
+	return w.Each(ctx, j.spec.GetSourceShards(), run.Quorum{}, "stop its servers and remove its records", func(ctx context.Context, shard string) error {
 		rec, rev, err := j.Topo.Shard(ctx, j.spec.GetKeyspace(), shard)
 		if errors.Is(err, topo.ErrNotFound) {
 			return nil
@@ -223,7 +223,7 @@ func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 			return err
 		}
 		if rec.GetServing() {
-			return run.NeverHeals(fmt.Errorf("%s/%s serves", j.spec.GetKeyspace(), shard))
+			return run.Permanent(fmt.Errorf("cannot remove %s/%s: the shard is serving", j.spec.GetKeyspace(), shard))
 		}
 		tablets, err := j.Topo.Tablets(ctx, j.spec.GetKeyspace(), shard)
 		if err != nil {
@@ -232,7 +232,7 @@ func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 		for _, t := range tablets {
 			_, err := j.Agents.Agent(t).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
 			if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
-				w.Note(shard, fmt.Sprintf("it stays in the topology, since the server of %s could not be stopped: %v. Stop it, and then: pelorus shard delete %s/%s --recursive",
+				w.Note(shard, fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: %v; stop it and run: pelorus shard delete %s/%s --recursive",
 					t.GetAlias(), err, j.spec.GetKeyspace(), shard))
 				return nil
 			}

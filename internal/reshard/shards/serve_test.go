@@ -9,16 +9,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLetsIn: a primary that leaves out whether it is closed or read-only does not count as open.
-func TestLetsIn(t *testing.T) {
+// TestAcceptsWrites checks that a status without the account lock or read_only field does not count as writable.
+func TestAcceptsWrites(t *testing.T) {
 	open := &tabletv1.FullStatus{Closed: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)}}
-	if !letsIn(open) {
-		t.Fatal("one that is open")
+	if !acceptsWrites(open) {
+		t.Fatal("a writable primary was reported as not writable")
 	}
 	for _, path := range presence.Paths(open) {
 		less := proto.CloneOf(open)
-		if presence.Hide(less, path); !proto.Equal(less, open) && letsIn(less) {
-			t.Errorf("without %v it is open", path)
+		if presence.Hide(less, path); !proto.Equal(less, open) && acceptsWrites(less) {
+			t.Errorf("reported as writable without %v", path)
 		}
 	}
 }

@@ -20,20 +20,20 @@ import (
 )
 
 const (
-	// tries is how often a statement is run that a stream has stood in the way of, which the server says with errDeadlock.
-	tries, errDeadlock = 20, 1213
-	// asked is how many rows in doubt are looked at at a time.
-	asked = 500
-	// mostMended is how many may be left when the sources are closed: writes wait while they are read again. With fewMended it is not worth to try for less.
-	mostMended, fewMended = 5000, 50
-	// passes is how often that is tried, while applications bring up new ones.
-	passes = 10
+	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream (errDeadlock).
+	maxDeadlockAttempts, errDeadlock = 20, 1213
+	// conflictPageSize is the number of conflict keys processed at a time.
+	conflictPageSize = 500
+	// maxCutoverConflicts limits the conflict keys that may remain when writes are stopped, because writes wait while those rows are recopied. Below targetCutoverConflicts, another pass is not worthwhile.
+	maxCutoverConflicts, targetCutoverConflicts = 5000, 50
+	// maxConflictPasses limits the passes of ReduceConflicts, since applications keep causing new conflicts.
+	maxConflictPasses = 10
 )
 
 // eachStream calls do for each stream into a target.
-func (s *Sides) eachStream(do func(at int, stream string) error) error {
-	for at := range s.To {
-		for _, source := range s.into[at] {
+func (s *Sessions) eachStream(do func(at int, stream string) error) error {
+	for at := range s.Targets {
+		for _, source := range s.sourcesOf[at] {
 			if err := do(at, move.StreamID(s.Movement, source)); err != nil {
 				return err
 			}
@@ -42,155 +42,159 @@ func (s *Sides) eachStream(do func(at int, stream string) error) error {
 	return nil
 }
 
-// exec runs a statement on a target, again if a stream was in its way.
-func exec(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
-	for try := 1; ; try++ {
+// execRetryingDeadlocks runs a statement on a target and retries it if it deadlocks with a stream.
+func execRetryingDeadlocks(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
+	for attempt := 1; ; attempt++ {
 		ok, err := c.Exec(ctx, sql)
-		if answer, is := errors.AsType[*wire.MySQLError](err); !is || answer.Errno != errDeadlock || try == tries {
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock || attempt == maxDeadlockAttempts {
 			return ok.Affected, err
 		}
 	}
 }
 
-// ranges changes all doubts of a stream, not too many at a time.
-func ranges(ctx context.Context, c *client.Conn, stream string, change func(move.DoubtRange) string) error {
-	for r := (move.DoubtRange{Stream: stream}); ; r.After, r.Upto = r.Upto, nil {
-		_, rows, err := c.QueryAll(ctx, r.End())
+// updateConflicts applies a statement to all conflict keys of a stream, in batches.
+func updateConflicts(ctx context.Context, c *client.Conn, stream string, change func(move.ConflictRange) string) error {
+	for r := (move.ConflictRange{Stream: stream}); ; r.After, r.Upto = r.Upto, nil {
+		_, rows, err := c.QueryAll(ctx, r.NextBoundSQL())
 		if err != nil {
 			return err
 		}
 		if len(rows) > 0 {
 			r.Upto = rows[0][0]
 		}
-		if _, err := exec(ctx, c, change(r)); err != nil || r.Upto == nil {
+		if _, err := execRetryingDeadlocks(ctx, c, change(r)); err != nil || r.Upto == nil {
 			return err
 		}
 	}
 }
 
-// MarkDoubts lets the targets tell what has been in doubt before from what comes up from now on.
-func (s *Sides) MarkDoubts(ctx context.Context) error {
-	return s.eachStream(func(at int, stream string) error { return ranges(ctx, s.To[at], stream, move.DoubtRange.Mark) })
+// MarkConflicts marks the existing conflict keys as old, to distinguish them from later ones.
+func (s *Sessions) MarkConflicts(ctx context.Context) error {
+	return s.eachStream(func(at int, stream string) error {
+		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.MarkOldSQL)
+	})
 }
 
-// ForgetDoubts forgets what was marked, when all rows were found to be equal since.
-func (s *Sides) ForgetDoubts(ctx context.Context) error {
-	return s.eachStream(func(at int, stream string) error { return ranges(ctx, s.To[at], stream, move.DoubtRange.Forget) })
+// ClearMarkedConflicts deletes the marked conflict keys. Call it only if all rows were found equal since MarkConflicts.
+func (s *Sessions) ClearMarkedConflicts(ctx context.Context) error {
+	return s.eachStream(func(at int, stream string) error {
+		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.DeleteOldSQL)
+	})
 }
 
-// doubts calls look for the rows of a target that are in doubt, some at a time, all of one stream.
-func (s *Sides) doubts(ctx context.Context, at int, look func(stream string, some []move.Doubt) error) error {
+// forEachConflictPage calls visit for the conflict keys of a target. Each page belongs to a single stream.
+func (s *Sessions) forEachConflictPage(ctx context.Context, at int, visit func(stream string, page []move.ConflictKey) error) error {
 	return s.eachStream(func(to int, stream string) error {
 		if to != at {
 			return nil
 		}
-		for last := (*move.Doubt)(nil); ; {
-			_, rows, err := s.To[at].QueryAll(ctx, move.ReadDoubts(stream, last, asked))
+		for last := (*move.ConflictKey)(nil); ; {
+			_, rows, err := s.Targets[at].QueryAll(ctx, move.ReadConflictsSQL(stream, last, conflictPageSize))
 			if err != nil || len(rows) == 0 {
 				return err
 			}
-			some := make([]move.Doubt, len(rows))
+			page := make([]move.ConflictKey, len(rows))
 			for i, r := range rows {
-				if some[i], err = move.DoubtOf(client.Raw(r)); err != nil {
-					return run.NeverHeals(err)
+				if page[i], err = move.ParseConflictKey(client.Raw(r)); err != nil {
+					return run.Permanent(err)
 				}
 			}
-			if err := look(stream, some); err != nil {
+			if err := visit(stream, page); err != nil {
 				return err
 			}
-			last = &some[len(some)-1]
+			last = &page[len(page)-1]
 		}
 	})
 }
 
-// Thin settles doubts while applications go on, so that few are left for when they have to wait: of most rows the last word was the right one, and the others are copied again.
-func (s *Sides) Thin(ctx context.Context) error {
-	for at := range s.To {
-		if len(s.into[at]) < 2 {
+// ReduceConflicts resolves conflict keys while applications keep writing, so that few remain for the cutover. Most of the rows are already correct, and it recopies the others.
+func (s *Sessions) ReduceConflicts(ctx context.Context) error {
+	for at := range s.Targets {
+		if len(s.sourcesOf[at]) < 2 {
 			continue
 		}
-		left := 0
-		for pass := 0; pass == 0 || left > fewMended && pass < passes; pass++ {
-			if err := s.MarkDoubts(ctx); err != nil {
+		remaining := 0
+		for pass := 0; pass == 0 || remaining > targetCutoverConflicts && pass < maxConflictPasses; pass++ {
+			if err := s.MarkConflicts(ctx); err != nil {
 				return err
 			}
-			left = 0
-			if err := s.doubts(ctx, at, func(stream string, some []move.Doubt) error {
-				open, err := s.settleSome(ctx, at, stream, some)
-				left += open
+			remaining = 0
+			if err := s.forEachConflictPage(ctx, at, func(stream string, page []move.ConflictKey) error {
+				unresolved, err := s.resolvePage(ctx, at, stream, page)
+				remaining += unresolved
 				return err
 			}); err != nil {
 				return err
 			}
 		}
-		if left > mostMended {
-			return errcode.New(errcode.RefusedByState, fmt.Sprintf("%d rows are in doubt, and applications go on moving rows between the shards: try it when they do less of that", left))
+		if remaining > maxCutoverConflicts {
+			return errcode.New(errcode.RefusedByState, fmt.Sprintf("%d rows still have conflicting changes because applications keep moving rows between shards; retry when there are fewer such writes", remaining))
 		}
 	}
 	return nil
 }
 
-// settleSome settles those of some doubts whose rows are right, copies the others again, and returns how many these are. Their doubts stay: a change may have come in between.
-func (s *Sides) settleSome(ctx context.Context, at int, stream string, some []move.Doubt) (open int, err error) {
-	right, err := s.right(ctx, at, some)
+// resolvePage deletes the conflict keys whose rows match the sources. It recopies the other rows and returns their number. Their conflict keys remain, because a change may have raced with the recopy.
+func (s *Sessions) resolvePage(ctx context.Context, at int, stream string, page []move.ConflictKey) (unresolved int, err error) {
+	matching, err := s.matchingConflicts(ctx, at, page)
 	if err != nil {
 		return 0, err
 	}
-	if len(right) > 0 {
-		if _, err := exec(ctx, s.To[at], move.SettleDoubts(stream, right)); err != nil {
+	if len(matching) > 0 {
+		if _, err := execRetryingDeadlocks(ctx, s.Targets[at], move.ResolveConflictsSQL(stream, matching)); err != nil {
 			return 0, err
 		}
 	}
-	settled := map[string]bool{}
-	for _, d := range right {
-		settled[d.Table+d.At.String()] = true
+	resolved := map[string]bool{}
+	for _, d := range matching {
+		resolved[d.Table+d.Key.String()] = true
 	}
-	places := map[string][]move.Place{}
-	for _, d := range some {
-		if !settled[d.Table+d.At.String()] {
-			places[d.Table] = append(places[d.Table], d.At)
-			open++
+	keys := map[string][]move.Key{}
+	for _, d := range page {
+		if !resolved[d.Table+d.Key.String()] {
+			keys[d.Table] = append(keys[d.Table], d.Key)
+			unresolved++
 		}
 	}
-	return open, s.renew(ctx, at, places, "INSERT IGNORE")
+	return unresolved, s.recopyKeys(ctx, at, keys, "INSERT IGNORE")
 }
 
-// right are those of some doubts whose rows were the same on both sides, at a time when the target had heard of all that the sources had before.
-func (s *Sides) right(ctx context.Context, at int, some []move.Doubt) (out []move.Doubt, err error) {
-	for _, how := range s.Movement.GetTables() {
-		doubts := slices.DeleteFunc(slices.Clone(some), func(d move.Doubt) bool { return d.Table != cmp.Or(how.GetInto(), how.GetName()) })
-		if len(doubts) == 0 {
+// matchingConflicts returns the conflict keys whose rows on the caught-up target equal those read from the sources both before and after.
+func (s *Sessions) matchingConflicts(ctx context.Context, at int, page []move.ConflictKey) (out []move.ConflictKey, err error) {
+	for _, spec := range s.Movement.GetTables() {
+		conflicts := slices.DeleteFunc(slices.Clone(page), func(d move.ConflictKey) bool { return d.Table != cmp.Or(spec.GetInto(), spec.GetName()) })
+		if len(conflicts) == 0 {
 			continue
 		}
-		t, err := s.copied(ctx, how, at)
+		t, err := s.loadTablePair(ctx, spec, at)
 		if err != nil {
 			return nil, err
 		}
-		places := make([]move.Place, len(doubts))
-		for i, d := range doubts {
-			places[i] = d.At
+		keys := make([]move.Key, len(conflicts))
+		for i, d := range conflicts {
+			keys[i] = d.Key
 		}
-		before, err := t.read(ctx, s.From, places)
+		before, err := t.readSources(ctx, s.Sources, keys)
 		if err != nil {
 			return nil, err
 		}
-		settled, cancel := context.WithTimeout(ctx, SettleTime)
-		err = s.Settle(settled)
+		waitCtx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
+		err = s.WaitCaughtUp(waitCtx)
 		cancel()
 		if err != nil {
 			return nil, err
 		}
-		there, err := t.there(ctx, s.To[at], places)
+		onTarget, err := t.readTarget(ctx, s.Targets[at], keys)
 		if err != nil {
 			return nil, err
 		}
-		after, err := t.read(ctx, s.From, places)
+		after, err := t.readSources(ctx, s.Sources, keys)
 		if err != nil {
 			return nil, err
 		}
-		a, b, c := texts(before), texts(there), texts(after)
-		for _, d := range doubts {
-			if key := d.At.String(); a[key] == b[key] && b[key] == c[key] {
+		a, b, c := rowTextsByKey(before), rowTextsByKey(onTarget), rowTextsByKey(after)
+		for _, d := range conflicts {
+			if key := d.Key.String(); a[key] == b[key] && b[key] == c[key] {
 				out = append(out, d)
 			}
 		}
@@ -198,30 +202,30 @@ func (s *Sides) right(ctx context.Context, at int, some []move.Doubt) (out []mov
 	return out, nil
 }
 
-// texts are what is in rows, by their places.
-func texts(rows []move.Row) map[string]string {
+// rowTextsByKey maps row keys to encoded rows.
+func rowTextsByKey(rows []move.Row) map[string]string {
 	out := make(map[string]string, len(rows))
 	for _, r := range rows {
-		out[r.Place().String()] += r.Text()
+		out[r.Key().String()] += r.Text()
 	}
 	return out
 }
 
-// Mend lets a target have the rows that are in doubt as the sources have them. These must be closed, and the streams at their end. Nothing is opened if there are none.
-func Mend(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int, open func(context.Context) (*Sides, error)) error {
+// ResolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be stopped and the streams caught up. It calls open only if there are conflict keys.
+func ResolveConflicts(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int, open func(context.Context) (*Sessions, error)) error {
 	into, err := move.StreamsInto(m)
 	if err != nil || len(into[at]) < 2 {
 		return err
 	}
-	found := &Sides{Movement: m, To: make([]*client.Conn, len(m.GetTargets())), into: into}
-	found.To[at] = conn
-	places := map[string][]move.Place{}
-	if err := found.doubts(ctx, at, func(_ string, some []move.Doubt) error {
-		for _, d := range some {
-			places[d.Table] = append(places[d.Table], d.At)
+	found := &Sessions{Movement: m, Targets: make([]*client.Conn, len(m.GetTargets())), sourcesOf: into}
+	found.Targets[at] = conn
+	keys := map[string][]move.Key{}
+	if err := found.forEachConflictPage(ctx, at, func(_ string, page []move.ConflictKey) error {
+		for _, d := range page {
+			keys[d.Table] = append(keys[d.Table], d.Key)
 		}
 		return nil
-	}); err != nil || len(places) == 0 {
+	}); err != nil || len(keys) == 0 {
 		return err
 	}
 	s, err := open(ctx)
@@ -229,108 +233,108 @@ func Mend(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int,
 		return err
 	}
 	defer s.Close()
-	return s.renew(ctx, at, places, "INSERT")
+	return s.recopyKeys(ctx, at, keys, "INSERT")
 }
 
-// renew copies rows again into one target, by the names of its tables. verb is that of move.Table.Renew.
-func (s *Sides) renew(ctx context.Context, at int, places map[string][]move.Place, verb string) error {
-	for _, how := range s.Movement.GetTables() {
-		doubts := places[cmp.Or(how.GetInto(), how.GetName())]
-		if len(doubts) == 0 {
+// recopyKeys recopies rows to one target. keys is indexed by target table name. See move.Table.RecopySQL for verb.
+func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]move.Key, verb string) error {
+	for _, spec := range s.Movement.GetTables() {
+		conflicts := keys[cmp.Or(spec.GetInto(), spec.GetName())]
+		if len(conflicts) == 0 {
 			continue
 		}
-		if err := s.renewTable(ctx, how, at, doubts, verb); err != nil {
-			return fmt.Errorf("copy %d rows of %s again: %w", len(doubts), how.GetName(), err)
+		if err := s.recopyTableKeys(ctx, spec, at, conflicts, verb); err != nil {
+			return fmt.Errorf("recopy %d rows of %s: %w", len(conflicts), spec.GetName(), err)
 		}
 	}
 	return nil
 }
 
-func (s *Sides) renewTable(ctx context.Context, how *reshardv1.MovedTable, at int, doubts []move.Place, verb string) error {
-	t, err := s.copied(ctx, how, at)
+func (s *Sessions) recopyTableKeys(ctx context.Context, spec *reshardv1.MovedTable, at int, conflicts []move.Key, verb string) error {
+	t, err := s.loadTablePair(ctx, spec, at)
 	if err != nil {
 		return err
 	}
-	slices.SortFunc(doubts, slices.Compare)
-	doubts = slices.CompactFunc(doubts, slices.Equal)
-	rows, err := t.read(ctx, s.From, doubts)
+	slices.SortFunc(conflicts, slices.Compare)
+	conflicts = slices.CompactFunc(conflicts, slices.Equal)
+	rows, err := t.readSources(ctx, s.Sources, conflicts)
 	if err != nil {
 		return err
 	}
-	c := s.To[at]
-	for _, sql := range apply.Session() {
+	c := s.Targets[at]
+	for _, sql := range apply.SessionSQL() {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			return err
 		}
 	}
-	for try := 1; ; try++ {
-		err := write(ctx, c, t.into.Renew(verb, doubts, rows, rowBytes))
-		if answer, is := errors.AsType[*wire.MySQLError](err); !is || answer.Errno != errDeadlock || try == tries {
+	for attempt := 1; ; attempt++ {
+		err := execInTxn(ctx, c, t.target.RecopySQL(verb, conflicts, rows, recopyStatementBytes))
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock || attempt == maxDeadlockAttempts {
 			return err
 		}
 	}
 }
 
-// write runs statements in one transaction.
-func write(ctx context.Context, c *client.Conn, statements iter.Seq[string]) error {
+// execInTxn runs statements in one transaction.
+func execInTxn(ctx context.Context, c *client.Conn, statements iter.Seq[string]) error {
 	if _, err := c.Exec(ctx, "BEGIN"); err != nil {
 		return err
 	}
 	for sql := range statements {
 		if _, err := c.Exec(ctx, sql); err != nil {
-			_, undone := c.Exec(ctx, "ROLLBACK")
-			return errors.Join(err, undone)
+			_, rollbackErr := c.Exec(ctx, "ROLLBACK")
+			return errors.Join(err, rollbackErr)
 		}
 	}
 	_, err := c.Exec(ctx, "COMMIT")
 	return err
 }
 
-// tableAt is a table for a target, by its place.
-type tableAt struct {
-	at   int
-	name string
+// targetTableKey identifies a table on one target.
+type targetTableKey struct {
+	target int
+	name   string
 }
 
-// copied is a table on both sides, for one target.
-type copied struct {
+// tablePair describes a table on the sources and on one target.
+type tablePair struct {
 	*move.Table
-	into  *move.Table
-	place *move.Placement
-	own   vindex.KeyRange
+	target    *move.Table
+	placement *move.Placement
+	keyRange  vindex.KeyRange
 }
 
-func (s *Sides) copied(ctx context.Context, how *reshardv1.MovedTable, at int) (*copied, error) {
-	key := tableAt{at, how.GetName()}
-	if t := s.known[key]; t != nil {
+func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable, at int) (*tablePair, error) {
+	key := targetTableKey{at, spec.GetName()}
+	if t := s.tables[key]; t != nil {
 		return t, nil
 	}
-	tables, err := diff.Tables(ctx, s.From[0], s.Movement.GetSources()[0].GetDatabase(), []string{how.GetName()})
+	tables, err := diff.Tables(ctx, s.Sources[0], s.Movement.GetSources()[0].GetDatabase(), []string{spec.GetName()})
 	if err != nil {
 		return nil, err
 	}
 	to := s.Movement.GetTargets()[at]
-	out := &copied{Table: tables[0], into: tables[0].As(to.GetDatabase(), how.GetInto())}
-	if out.place, err = out.Placed(how.GetOnTargets()); err != nil {
+	out := &tablePair{Table: tables[0], target: tables[0].WithName(to.GetDatabase(), spec.GetInto())}
+	if out.placement, err = out.PlacementFromProto(spec.GetOnTargets()); err != nil {
 		return nil, err
 	}
-	if out.own, err = vindex.ParseShardName(to.GetShard()); err != nil {
+	if out.keyRange, err = vindex.ParseShardName(to.GetShard()); err != nil {
 		return nil, err
 	}
-	if s.known == nil {
-		s.known = map[tableAt]*copied{}
+	if s.tables == nil {
+		s.tables = map[targetTableKey]*tablePair{}
 	}
-	s.known[key] = out
+	s.tables[key] = out
 	return out, nil
 }
 
-// read reads the rows at some places that belong into the target.
-func (t *copied) read(ctx context.Context, from []*client.Conn, at []move.Place) (out []move.Row, err error) {
+// readSources returns the source rows that have the given keys and belong to the target's key range.
+func (t *tablePair) readSources(ctx context.Context, from []*client.Conn, at []move.Key) (out []move.Row, err error) {
 	for _, c := range from {
-		for some := range slices.Chunk(at, asked) {
-			query := t.ReadOnly(some...)
-			if t.place != nil {
-				query = t.place.ReadOnly(some...)
+		for page := range slices.Chunk(at, conflictPageSize) {
+			query := t.SelectKeysSQL(page...)
+			if t.placement != nil {
+				query = t.placement.SelectKeysSQL(page...)
 			}
 			_, found, err := c.QueryAll(ctx, query)
 			if err != nil {
@@ -338,27 +342,27 @@ func (t *copied) read(ctx context.Context, from []*client.Conn, at []move.Place)
 			}
 			for _, r := range found {
 				values := client.Raw(r)
-				if t.place != nil {
-					id, ok, err := t.place.IDOfText(values, make([]byte, 0, 64))
+				if t.placement != nil {
+					id, ok, err := t.placement.KeyspaceIDFromText(values, make([]byte, 0, 64))
 					if err != nil {
 						return nil, err
 					}
-					if !ok || !t.own.Contains(id) {
+					if !ok || !t.keyRange.Contains(id) {
 						continue
 					}
 				}
-				out = append(out, t.RowOfText(values[:len(t.Written())]))
+				out = append(out, t.RowFromText(values[:len(t.WritableColumns())]))
 			}
 		}
 	}
 	return out, nil
 }
 
-// there reads what the target has at some places.
-func (t *copied) there(ctx context.Context, c *client.Conn, at []move.Place) (out []move.Row, err error) {
-	_, found, err := c.QueryAll(ctx, t.into.ReadOnly(at...))
+// readTarget returns the target rows that have the given keys.
+func (t *tablePair) readTarget(ctx context.Context, c *client.Conn, at []move.Key) (out []move.Row, err error) {
+	_, found, err := c.QueryAll(ctx, t.target.SelectKeysSQL(at...))
 	for _, r := range found {
-		out = append(out, t.RowOfText(client.Raw(r)))
+		out = append(out, t.RowFromText(client.Raw(r)))
 	}
 	return out, err
 }

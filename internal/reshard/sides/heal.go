@@ -15,51 +15,50 @@ import (
 )
 
 const (
-	// lockedTime is how long a row may be locked on its source.
-	lockedTime = 2 * time.Second
-	// rowBytes is about how long a statement for one row gets.
-	rowBytes = 64 << 10
+	// rowLockTimeout limits how long a row stays locked on its source.
+	rowLockTimeout = 2 * time.Second
+	// recopyStatementBytes is the approximate size limit of a recopy statement.
+	recopyStatementBytes = 64 << 10
 )
 
-// Heal copies rows again that differ. Where several streams write into one target, a row that has taken over a unique value from a row of another source may be missing there
-// if its stream was ahead.
-func (s *Sides) Heal(ctx context.Context, t *move.Table, how *reshardv1.MovedTable, found []diff.Difference) error {
-	place, err := t.Placed(how.GetOnTargets())
+// Recopy copies differing rows again. In a merge, a row can be missing on the target if it reused a unique value from another source's row and its own stream was ahead.
+func (s *Sessions) Recopy(ctx context.Context, t *move.Table, spec *reshardv1.MovedTable, found []diff.Difference) error {
+	placement, err := t.PlacementFromProto(spec.GetOnTargets())
 	if err != nil {
 		return err
 	}
-	ranges, err := s.ranges()
+	ranges, err := s.targetRanges()
 	if err != nil {
 		return err
 	}
-	for _, c := range s.To {
-		for _, sql := range apply.Session() {
+	for _, c := range s.Targets {
+		for _, sql := range apply.SessionSQL() {
 			if _, err := c.Exec(ctx, sql); err != nil {
 				return err
 			}
 		}
 	}
-	from := s.From
-	if how.GetOnSources() == nil {
+	from := s.Sources
+	if spec.GetOnSources() == nil {
 		from = from[:1]
 	}
-	into := t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto())
-	settled, cancel := context.WithTimeout(ctx, SettleTime)
+	into := t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto())
+	waitCtx, cancel := context.WithTimeout(ctx, CatchUpTimeout)
 	defer cancel()
-	if err := s.Settle(settled); err != nil {
+	if err := s.WaitCaughtUp(waitCtx); err != nil {
 		return err
 	}
 	for _, d := range found {
-		if err := s.healRow(ctx, from, t, into, place, ranges, d.Row); err != nil {
-			return fmt.Errorf("copy the row (%s) of %s again: %w", d.Row.Legible(), t, err)
+		if err := s.recopyRow(ctx, from, t, into, placement, ranges, d.Row); err != nil {
+			return fmt.Errorf("recopy row (%s) of %s: %w", d.Row.Printable(), t, err)
 		}
 	}
 	return nil
 }
 
-// ranges are the keys that the targets have.
-func (s *Sides) ranges() (out []vindex.KeyRange, err error) {
-	out = make([]vindex.KeyRange, len(s.To))
+// targetRanges returns the key range of each target.
+func (s *Sessions) targetRanges() (out []vindex.KeyRange, err error) {
+	out = make([]vindex.KeyRange, len(s.Targets))
 	for i, e := range s.Movement.GetTargets() {
 		if out[i], err = vindex.ParseShardName(e.GetShard()); err != nil {
 			return nil, err
@@ -68,21 +67,21 @@ func (s *Sides) ranges() (out []vindex.KeyRange, err error) {
 	return out, nil
 }
 
-// Homes says where the rows of a table belong, and which of them each target is to have, for diff.Pair; nil if each may be on any.
-func (s *Sides) Homes(t *move.Table, how *reshardv1.MovedTable) (*move.Placement, []vindex.KeyRange, error) {
-	place, err := t.As(s.Movement.GetTargets()[0].GetDatabase(), how.GetInto()).Placed(how.GetOnTargets())
-	if err != nil || place == nil || len(s.To) == 1 {
+// TargetPlacement returns the Placement and Ranges for a diff.Pair. Both are nil if any target may hold any row.
+func (s *Sessions) TargetPlacement(t *move.Table, spec *reshardv1.MovedTable) (*move.Placement, []vindex.KeyRange, error) {
+	placement, err := t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto()).PlacementFromProto(spec.GetOnTargets())
+	if err != nil || placement == nil || len(s.Targets) == 1 {
 		return nil, nil, err
 	}
-	ranges, err := s.ranges()
-	return place, ranges, err
+	ranges, err := s.targetRanges()
+	return placement, ranges, err
 }
 
-// healRow copies one row again. It is locked on the source meanwhile, so that nobody changes it between the look and the write.
-func (s *Sides) healRow(ctx context.Context, from []*client.Conn, t, into *move.Table, place *move.Placement, ranges []vindex.KeyRange, at move.Place) (err error) {
-	now := make([][]move.Row, len(s.To)) // several sources may each have a row of that key, for another target
+// recopyRow copies one row again. It locks the row on the sources so that it cannot change between the read and the write.
+func (s *Sessions) recopyRow(ctx context.Context, from []*client.Conn, t, into *move.Table, placement *move.Placement, ranges []vindex.KeyRange, key move.Key) (err error) {
+	rowsByTarget := make([][]move.Row, len(s.Targets)) // several sources may have this key, for different targets
 	for _, c := range from {
-		// Only the row is locked, not the gap beside it, and not for longer if this host vanishes.
+		// Avoid gap locks, and have the server release the lock if this host disappears.
 		for _, sql := range []string{"SET SESSION wait_timeout = 10", "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN"} {
 			if _, err := c.Exec(ctx, sql); err != nil {
 				return err
@@ -90,13 +89,13 @@ func (s *Sides) healRow(ctx context.Context, from []*client.Conn, t, into *move.
 		}
 		defer func() {
 			ctx := context.WithoutCancel(ctx)
-			_, ended := c.Exec(ctx, "ROLLBACK") // nothing was changed there
-			_, back := c.Exec(ctx, "SET SESSION wait_timeout = DEFAULT")
-			err = errors.Join(err, ended, back)
+			_, rollbackErr := c.Exec(ctx, "ROLLBACK") // read-only transaction
+			_, resetErr := c.Exec(ctx, "SET SESSION wait_timeout = DEFAULT")
+			err = errors.Join(err, rollbackErr, resetErr)
 		}()
-		query := t.ReadOnly(at)
-		if place != nil {
-			query = place.ReadOnly(at)
+		query := t.SelectKeysSQL(key)
+		if placement != nil {
+			query = placement.SelectKeysSQL(key)
 		}
 		_, rows, err := c.QueryAll(ctx, query+" LOCK IN SHARE MODE")
 		if err != nil {
@@ -106,31 +105,31 @@ func (s *Sides) healRow(ctx context.Context, from []*client.Conn, t, into *move.
 			continue
 		}
 		row := client.Raw(rows[0])
-		found := t.RowOfText(row[:len(t.Written())])
-		if place == nil {
-			for i := range now {
-				now[i] = append(now[i], found)
+		found := t.RowFromText(row[:len(t.WritableColumns())])
+		if placement == nil {
+			for i := range rowsByTarget {
+				rowsByTarget[i] = append(rowsByTarget[i], found)
 			}
 			continue
 		}
-		id, ok, err := place.IDOfText(row, make([]byte, 0, 64))
+		id, ok, err := placement.KeyspaceIDFromText(row, make([]byte, 0, 64))
 		if err != nil || !ok {
-			return errors.Join(err, errors.New("it belongs to no target"))
+			return errors.Join(err, errors.New("the row belongs to no target"))
 		}
 		for i, r := range ranges {
 			if r.Contains(id) {
-				now[i] = append(now[i], found)
+				rowsByTarget[i] = append(rowsByTarget[i], found)
 			}
 		}
 	}
-	bounded, cancel := context.WithTimeout(ctx, lockedTime)
+	waitCtx, cancel := context.WithTimeout(ctx, rowLockTimeout)
 	defer cancel()
-	if err := s.settleBy(bounded, s.Second.From); err != nil {
+	if err := s.waitCaughtUpUsing(waitCtx, s.Second.Sources); err != nil {
 		return err
 	}
-	for i, c := range s.To {
-		// What has the same unique value, and should not, differs too and is copied again.
-		if err := write(ctx, c, into.Renew("INSERT IGNORE", []move.Place{at}, now[i], rowBytes)); err != nil {
+	for i, c := range s.Targets {
+		// A row that wrongly holds the same unique value also differs and is recopied separately.
+		if err := execInTxn(ctx, c, into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes)); err != nil {
 			return err
 		}
 	}

@@ -1,7 +1,3 @@
-// Package sides is how both ends of what moves rows are seen at the same time: it waits until the targets have what the sources had, copies rows again that differ, and settles what
-// the streams of several sources have left in doubt.
-//
-// It knows nothing of workflows and their steps, and compares no tables: package diff does. It writes to targets only, and only rows that the sources have.
 package sides
 
 import (
@@ -26,60 +22,60 @@ import (
 )
 
 const (
-	// SettleTime is how long the targets may take to have what the sources had.
-	SettleTime = 30 * time.Second
-	// pause is between two looks how far a stream is.
-	pause = 5 * time.Millisecond
+	// CatchUpTimeout limits how long the targets may take to reach the sources' positions.
+	CatchUpTimeout = 30 * time.Second
+	// streamPollInterval is how often the position of a stream is polled.
+	streamPollInterval = 5 * time.Millisecond
 )
 
-// Sides are sessions on the primaries of both sides of a movement, for one goroutine at a time.
-type Sides struct {
-	Movement *reshardv1.Movement
-	From, To []*client.Conn
-	// Second are other sessions on the same servers, if rows are to be compared; they may be used at the same time.
-	Second *Sides
-	into   [][]int
-	// known are tables that were asked for, by target and name.
-	known map[tableAt]*copied
+// Sessions holds connections to the source and target primaries of a movement. It is not safe for concurrent use.
+type Sessions struct {
+	Movement         *reshardv1.Movement
+	Sources, Targets []*client.Conn
+	// Second holds a second set of connections, which a diff can use concurrently with the first.
+	Second    *Sessions
+	sourcesOf [][]int
+	// tables caches table definitions by target and name.
+	tables map[targetTableKey]*tablePair
 }
 
 // Close ends the sessions.
-func (s *Sides) Close() {
+func (s *Sessions) Close() {
 	if s.Second != nil {
 		s.Second.Close()
 	}
-	for _, c := range slices.Concat(s.From, s.To) {
+	for _, c := range slices.Concat(s.Sources, s.Targets) {
 		if c != nil {
-			_ = c.Close() // what it did not commit is nothing
+			_ = c.Close() // uncommitted work is discarded
 		}
 	}
 }
 
-// Open opens the sessions, with those of Second to compare; they must be closed.
-func Open(ctx context.Context, t *topo.Topo, login credentials.Login, m *reshardv1.Movement, compare bool) (_ *Sides, err error) {
-	s := &Sides{Movement: m, From: make([]*client.Conn, len(m.GetSources())), To: make([]*client.Conn, len(m.GetTargets()))}
-	if s.into, err = move.StreamsInto(m); err != nil {
+// OpenSessions connects to all primaries of a movement, and also opens Second if compare is true. The caller must close the result.
+func OpenSessions(ctx context.Context, t *topo.Topo, login credentials.Login, m *reshardv1.Movement, compare bool) (_ *Sessions, err error) {
+	s := &Sessions{Movement: m, Sources: make([]*client.Conn, len(m.GetSources())), Targets: make([]*client.Conn, len(m.GetTargets()))}
+	if s.sourcesOf, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
 	var g errgroup.Group
 	if compare {
-		g.Go(func() (err error) { s.Second, err = Open(ctx, t, login, m, false); return err })
+		g.Go(func() (err error) { s.Second, err = OpenSessions(ctx, t, login, m, false); return err })
 	}
 	for _, side := range []struct {
 		ends  []*reshardv1.MovementEnd
 		conns []*client.Conn
-	}{{m.GetSources(), s.From}, {m.GetTargets(), s.To}} {
+	}{{m.GetSources(), s.Sources}, {m.GetTargets(), s.Targets}} {
 		for i, e := range side.ends {
 			g.Go(func() error {
-				p, err := servers.Find(ctx, t, e.GetKeyspace(), e.GetShard())
+				p, err := servers.FindPrimary(ctx, t, e.GetKeyspace(), e.GetShard())
 				if err != nil {
 					return err
 				}
 				if side.conns[i], err = servers.Dial(ctx, p.Tablet, login); err == nil {
-					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED") // streams must not meet locks on gaps
+					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED") // gap locks would block the streams
 				}
 				if err != nil {
-					return fmt.Errorf("the primary of %s: %w", p.Path(), err)
+					return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
 				}
 				return nil
 			})
@@ -92,9 +88,9 @@ func Open(ctx context.Context, t *topo.Topo, login credentials.Login, m *reshard
 	return s, nil
 }
 
-// Comparable returns a table of the sources so that equal rows have equal digests on all servers.
-func (s *Sides) Comparable(t *move.Table) (*move.Table, error) {
-	for _, c := range slices.Concat(s.From, s.To) {
+// Comparable adapts a source table so that equal rows have equal digests on all servers.
+func (s *Sessions) Comparable(t *move.Table) (*move.Table, error) {
+	for _, c := range slices.Concat(s.Sources, s.Targets) {
 		fl, _, err := flavor.Detect(c.ServerVersion())
 		if err != nil {
 			return nil, err
@@ -106,17 +102,19 @@ func (s *Sides) Comparable(t *move.Table) (*move.Table, error) {
 	return t, nil
 }
 
-// Settle waits until the targets have all that the sources have now.
-func (s *Sides) Settle(ctx context.Context) error { return s.settleBy(ctx, s.From) }
+// WaitCaughtUp waits until the targets reach the current positions of the sources.
+func (s *Sessions) WaitCaughtUp(ctx context.Context) error {
+	return s.waitCaughtUpUsing(ctx, s.Sources)
+}
 
-// settleBy is Settle by some sessions on the sources, whose transactions it ends.
-func (s *Sides) settleBy(ctx context.Context, from []*client.Conn) error {
-	now := make([]gtid.Position, len(from))
+// waitCaughtUpUsing is like WaitCaughtUp but reads the positions through the given source sessions, which ends their open transactions.
+func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) error {
+	positions := make([]gtid.Position, len(from))
 	var g errgroup.Group
 	for i, c := range from {
 		g.Go(func() (err error) {
-			if _, err = servers.Position(ctx, c, true); err == nil {
-				now[i], err = feed.Position(ctx, c)
+			if _, err = servers.ExecutedPosition(ctx, c, true); err == nil {
+				positions[i], err = feed.Position(ctx, c)
 			}
 			return err
 		})
@@ -124,32 +122,32 @@ func (s *Sides) settleBy(ctx context.Context, from []*client.Conn) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for i, c := range s.To {
-		g.Go(func() error { return Reach(ctx, c, s.Movement, s.into[i], now) })
+	for i, c := range s.Targets {
+		g.Go(func() error { return WaitForStreams(ctx, c, s.Movement, s.sourcesOf[i], positions) })
 	}
 	return g.Wait()
 }
 
-// ParsePosition reads a position of either family: MySQL's have the servers' long ids.
+// ParsePosition parses a GTID position of either flavor. It recognizes MySQL by the colon after the server UUID.
 func ParsePosition(text string) (gtid.Position, error) {
-	family := gtid.MariaDB
+	flavorKind := gtid.MariaDB
 	if text == "" || strings.Contains(text, ":") {
-		family = gtid.MySQL
+		flavorKind = gtid.MySQL
 	}
-	return gtid.Parse(family, text)
+	return gtid.Parse(flavorKind, text)
 }
 
-// Reach waits until a target has its streams up to the given positions.
-func Reach(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int, want []gtid.Position) error {
+// WaitForStreams waits until the streams into a target reach the given source positions.
+func WaitForStreams(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int, want []gtid.Position) error {
 	for _, source := range sources {
 		id := move.StreamID(m, source)
 		for {
-			_, rows, err := conn.QueryAll(ctx, move.ReadStream(id))
+			_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 			if err != nil {
 				return err
 			}
 			if len(rows) != 1 {
-				return run.NeverHeals(fmt.Errorf("the stream %s is gone", id))
+				return run.Permanent(fmt.Errorf("stream %s no longer exists", id))
 			}
 			at, err := ParsePosition(rows[0][1].String())
 			if err != nil {
@@ -159,9 +157,9 @@ func Reach(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, source
 				break
 			}
 			select {
-			case <-time.After(pause):
+			case <-time.After(streamPollInterval):
 			case <-ctx.Done():
-				return fmt.Errorf("the stream %s is at %.200q and must get to %.200q: %w", id, at, want[source], ctx.Err())
+				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w", id, at, want[source], ctx.Err())
 			}
 		}
 	}

@@ -1,7 +1,6 @@
-// Package tables is a kind of workflow: it gives tables of one keyspace to another, with other shards or another vindex, while applications go on. The steps are those of
-// package moves; here is known how statements for a table are led to one keyspace or the other, and how the servers themselves are told who may write to it.
+// Package movetables implements the workflow that moves tables online to another keyspace, which can have different shards and vindexes. The common steps are in package migrate. This package manages the routing rules and the write blocks of the moved tables, and leaves all other tables alone.
 //
-// Only tables that it moves are closed, and only routing rules for them are changed. It makes no vschema: where rows belong in the target keyspace is said there before.
+// The vschema of the target keyspace must already describe the tables.
 package tables
 
 import (
@@ -21,29 +20,28 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Kind is the kind's name.
+// Kind is the name of the workflow kind.
 const Kind = "movetables"
 
-// MaxShards bounds both sides together: their locks are held at the same time.
+// MaxShards limits the total number of source and target shards, because a cutover holds all their locks at once.
 const MaxShards = 80
 
-// MaxTables bounds what one workflow moves: all its tables are closed within 3 s, of which transactions in progress may take 1 s, and commits across shards some 0.5 s. In the rest
-// each is closed in one of 16 sessions, for up to 80 ms.
+// MaxTables limits the tables in one workflow, because all must be blocked within 3 s. Open transactions can take 1 s of that and cross-shard commits about 0.5 s. In the remaining time, 16 sessions block tables at up to 80 ms each.
 const MaxTables = 300
 
-// tries is how often a step is tried that others may have stood in the way of.
-const tries = 6
+// maxStepAttempts limits the attempts of steps that can conflict with concurrent changes.
+const maxStepAttempts = 6
 
-// Deps are what the steps work with.
+// Deps holds the dependencies of the workflow.
 type Deps struct {
 	moves.Deps
-	// Trusted are the accounts that may write to a table that is closed: those of streams and of agents.
+	// Trusted lists the accounts that are exempt from write blocks: the stream and agent accounts.
 	Trusted []string
-	// VSchema compiles the vschemas of all keyspaces as they are now.
+	// VSchema compiles the current vschema of all keyspaces.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 }
 
-// Kinds returns the kind.
+// Kinds returns the movetables workflow kind.
 func Kinds(d Deps) []run.Kind { return []run.Kind{kind{d}} }
 
 type kind struct{ Deps }
@@ -58,30 +56,30 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	if spec.GetSource() == spec.GetTarget() {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the tables are in keyspace "+spec.GetTarget()+" already: name another source")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the tables are already in keyspace "+spec.GetTarget()+"; specify a different source")
 	}
 	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 || n > MaxShards {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("both keyspaces must have shards that serve, at most %d together", MaxShards))
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", MaxShards))
 	}
 	if name == moves.Complete && args != nil {
 		complete := new(reshardv1.CompleteArgs)
 		if err := args.UnmarshalTo(complete); err == nil && complete.GetRemoveShards() {
-			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the shards of "+spec.GetSource()+" have other tables, so --remove-shards is not for moved tables")
+			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the shards of "+spec.GetSource()+" may hold other tables, so --remove-shards is not supported when moving tables")
 		}
 	}
-	j := &job{Job: &moves.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: moves.EarlyIndexes(spec), Fresh: true}, deps: k.Deps, spec: spec}
-	j.Front = j
+	j := &job{Job: &moves.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: moves.EarlyIndexes(spec), RequireNewTables: true}, deps: k.Deps, spec: spec}
+	j.Switcher = j
 	return j.Job.Operation(w, name, args)
 }
 
-// job is one operation.
+// job holds the state of one operation.
 type job struct {
 	*moves.Job
 	deps Deps
 	spec *reshardv1.MoveTablesSpec
 }
 
-// Locks implements moves.Front: no shard changes its primary while tables are closed.
+// Locks implements migrate.TrafficSwitcher. The shard locks prevent reparents while writes are blocked.
 func (j *job) Locks() []string {
 	var out []string
 	for _, s := range j.spec.GetSourceShards() {
@@ -93,28 +91,28 @@ func (j *job) Locks() []string {
 	return out
 }
 
-// Extend implements moves.Front. Statements for the target's tables go to the source before these tables are there, and until they are gone.
+// Extend implements migrate.TrafficSwitcher. Routing rules point to the source from before the target tables are created until after a cancel drops them.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	switch operation {
 	case run.FirstOperation:
 		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "make tables" })
 		return slices.Insert(steps, at, run.Step{
-			Step: workflow.Step{Name: "route", Changes: "statements for these tables go to the source, whichever keyspace they name", Tries: tries},
-			Do:   j.route, Undo: j.unroute,
+			Step: workflow.Step{Name: "route", Changes: "routes queries for these tables to the source, regardless of the keyspace they name", Tries: maxStepAttempts},
+			Do:   j.routeToSource, Undo: j.restoreRules,
 		})
 	case moves.Complete, run.CancelOperation:
-		if operation == moves.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) { // in the first step: another one would stop workflows that an earlier release has begun to complete
-			lead := steps[0].Do
+		if operation == moves.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) { // a separate step would break operations started by an earlier release
+			switchReads := steps[0].Do
 			steps[0].Do = func(ctx context.Context, w *run.Work) error {
-				if err := j.unused(ctx, w); err != nil {
+				if err := j.checkNewDependents(ctx, w); err != nil {
 					return err
 				}
-				return lead(ctx, w)
+				return switchReads(ctx, w)
 			}
 		}
-		lift := run.Step{Step: workflow.Step{Name: "lift", Changes: "no table is closed any more, and none is routed specially"}, Do: j.lift}
+		lift := run.Step{Step: workflow.Step{Name: "lift", Changes: "removes the write blocks and routing rules"}, Do: j.removeBlocksAndRules}
 		if operation == moves.Complete {
-			lift.NoReturn, lift.Done = "the old side may be written to", j.lifted
+			lift.NoReturn, lift.Done = "the old tables can accept writes again", j.blocksRemoved
 		}
 		return slices.Insert(steps, len(steps)-1, lift)
 	}

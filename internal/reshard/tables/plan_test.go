@@ -18,15 +18,15 @@ import (
 	"connectrpc.com/connect"
 )
 
-// agent answers questions of administrators, and nothing else.
-type agent struct {
+// fakeAgent implements only ExecuteSql.
+type fakeAgent struct {
 	tabletv1connect.TabletServiceClient
 	conn *client.Conn
 }
 
-func (a agent) Agent(*topov1.Tablet) tabletv1connect.TabletServiceClient { return a }
+func (a fakeAgent) Agent(*topov1.Tablet) tabletv1connect.TabletServiceClient { return a }
 
-func (a agent) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
+func (a fakeAgent) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	_, rows, err := a.conn.QueryAll(ctx, req.Msg.GetSql())
 	out := new(tabletv1.ExecuteSqlResponse)
 	for _, r := range rows[:min(len(rows), int(req.Msg.GetMaxRows()))] {
@@ -39,8 +39,8 @@ func (a agent) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.Exe
 	return connect.NewResponse(out), err
 }
 
-// TestUsed: a table is refused that anything on its server uses, however much there is, and in whichever database.
-func TestUsed(t *testing.T) {
+// TestCheckDependents checks that dependent objects are found in any database, even beyond the first page of results.
+func TestCheckDependents(t *testing.T) {
 	real.ForEach(t, func(t *testing.T, s *real.Server) {
 		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		if err != nil {
@@ -55,17 +55,17 @@ func TestUsed(t *testing.T) {
 				}
 			}
 		}
-		j := &job{Job: &moves.Job{Deps: moves.Deps{Agents: agent{conn: conn}}}}
+		j := &job{Job: &moves.Job{Deps: moves.Deps{Agents: fakeAgent{conn: conn}}}}
 		p := &servers.Primary{Shard: &topov1.Shard{}, Tablet: &topov1.Tablet{}}
 		try := func(want string) {
 			t.Helper()
-			if err := j.used(t.Context(), p, "shop", []string{"item", "user"}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			if err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
 		run("SET GLOBAL log_bin_trust_function_creators = ON", "CREATE DATABASE shop", "CREATE DATABASE reports", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE TABLE reports.item (id INT PRIMARY KEY)",
 			"CREATE VIEW reports.own AS SELECT id FROM reports.item")
-		for i := range moves.MaxAnswer {
+		for i := range moves.MaxAdminRows {
 			run(fmt.Sprintf("CREATE FUNCTION shop.f%d() RETURNS INT RETURN 1", i))
 		}
 		try("")
@@ -81,21 +81,21 @@ func TestUsed(t *testing.T) {
 	})
 }
 
-// TestNumbers: rows that get numbers where a table is get some where it goes.
-func TestNumbers(t *testing.T) {
-	by, reference := vschema.TableDoc{AutoIncrement: &vschema.AutoIncrementDoc{Column: "id"}}, vschema.TableDoc{Type: vschema.TypeReference}
+// TestCheckTableAutoIncrement checks that a table with generated IDs must also have a valid ID source on the target.
+func TestCheckTableAutoIncrement(t *testing.T) {
+	withSequence, reference := vschema.TableDoc{AutoIncrement: &vschema.AutoIncrementDoc{Column: "id"}}, vschema.TableDoc{Type: vschema.TypeReference}
 	for _, c := range []struct {
 		column   string
 		from, to vschema.TableDoc
 		shards   int
 		want     string
 	}{
-		{"", vschema.TableDoc{}, vschema.TableDoc{}, 2, ""}, {"id", vschema.TableDoc{}, vschema.TableDoc{}, 1, ""}, {"id", by, vschema.TableDoc{}, 1, ""}, {"id", vschema.TableDoc{}, by, 2, ""}, {"", by, by, 2, ""},
+		{"", vschema.TableDoc{}, vschema.TableDoc{}, 2, ""}, {"id", vschema.TableDoc{}, vschema.TableDoc{}, 1, ""}, {"id", withSequence, vschema.TableDoc{}, 1, ""}, {"id", vschema.TableDoc{}, withSequence, 2, ""}, {"", withSequence, withSequence, 2, ""},
 		{"id", vschema.TableDoc{}, reference, 1, ""}, {"", vschema.TableDoc{}, reference, 2, ""},
-		{"id", vschema.TableDoc{}, vschema.TableDoc{}, 2, "each shard would count by itself"}, {"", by, vschema.TableDoc{}, 1, "nothing would there"}, {"", by, vschema.TableDoc{}, 2, "nothing would there"},
-		{"id", vschema.TableDoc{}, reference, 2, "other numbers"}, {"", by, reference, 1, "get nothing from one"},
+		{"id", vschema.TableDoc{}, vschema.TableDoc{}, 2, "each shard would generate values independently"}, {"", withSequence, vschema.TableDoc{}, 1, "has none on the target"}, {"", withSequence, vschema.TableDoc{}, 2, "has none on the target"},
+		{"id", vschema.TableDoc{}, reference, 2, "different values"}, {"", withSequence, reference, 1, "cannot use sequences"},
 	} {
-		if err := numbers("item", c.column, c.from, c.to, c.shards); c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards); c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

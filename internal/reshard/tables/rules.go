@@ -9,19 +9,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// readers are the tablet types that rules may send elsewhere than writes.
-var readers = []string{vschema.Replica, vschema.ReadOnly}
+// readTypes lists the tablet types that can be routed separately from writes.
+var readTypes = []string{vschema.Replica, vschema.ReadOnly}
 
-// homes says in which keyspace a table is looked for, by the type of the tablets that a statement is for.
-type homes map[string]string
+// routes maps each tablet type to the keyspace that serves a table.
+type routes map[string]string
 
-// names are those under which a table may be asked for, and the keyspace that each means by itself; "" is none.
-func names(source, target, table string) map[string]string {
+// tableAliases maps each name by which a query can refer to a table to the keyspace that it implies, or to "" if it is unqualified.
+func tableAliases(source, target, table string) map[string]string {
 	return map[string]string{source + "." + table: source, target + "." + table: target, table: ""}
 }
 
-// homesOf reads from the rules where a table is looked for that the source calls its own.
-func homesOf(rules *vschema.Rules, source, table string) homes {
+// routesOf returns the current routes of a table in the source keyspace.
+func routesOf(rules *vschema.Rules, source, table string) routes {
 	find := func(from string) (string, bool) {
 		for _, r := range rules.Rules {
 			if r.FromTable == from && len(r.ToTables) == 1 {
@@ -31,11 +31,11 @@ func homesOf(rules *vschema.Rules, source, table string) homes {
 		}
 		return "", false
 	}
-	out := homes{vschema.Primary: source}
+	out := routes{vschema.Primary: source}
 	if to, ok := find(source + "." + table); ok {
 		out[vschema.Primary] = to
 	}
-	for _, typ := range readers {
+	for _, typ := range readTypes {
 		out[typ] = out[vschema.Primary]
 		if to, ok := find(source + "." + table + "@" + typ); ok {
 			out[typ] = to
@@ -44,36 +44,36 @@ func homesOf(rules *vschema.Rules, source, table string) homes {
 	return out
 }
 
-// own says whether a rule is for one of the names of a table.
-func own(r vschema.Rule, source, target, table string) bool {
+// isRuleFor reports whether a rule applies to one of the table's names.
+func isRuleFor(r vschema.Rule, source, target, table string) bool {
 	from, _, _ := strings.Cut(r.FromTable, "@")
-	_, ok := names(source, target, table)[from]
+	_, ok := tableAliases(source, target, table)[from]
 	return ok && r.FromTable != ""
 }
 
-// without takes the rules for a table away, and returns them.
-func without(rules *vschema.Rules, source, target, table string) (taken []vschema.Rule) {
+// removeRules removes the rules for a table and returns them.
+func removeRules(rules *vschema.Rules, source, target, table string) (removed []vschema.Rule) {
 	rules.Rules = slices.DeleteFunc(rules.Rules, func(r vschema.Rule) bool {
-		mine := own(r, source, target, table)
-		if mine {
-			taken = append(taken, r)
+		forTable := isRuleFor(r, source, target, table)
+		if forTable {
+			removed = append(removed, r)
 		}
-		return mine
+		return forTable
 	})
-	return taken
+	return removed
 }
 
-// lead writes the rules by which a table is found where it is, under each of its names.
-func lead(rules *vschema.Rules, source, target, table string, to homes) {
-	without(rules, source, target, table)
+// setRules replaces the rules for a table so that all of its names resolve to the given routes.
+func setRules(rules *vschema.Rules, source, target, table string, to routes) {
+	removeRules(rules, source, target, table)
 	rule := func(from, keyspace string) {
 		rules.Rules = append(rules.Rules, vschema.Rule{FromTable: from, ToTables: []string{keyspace + "." + table}})
 	}
 	for _, from := range []string{source + "." + table, target + "." + table, table} {
-		if names(source, target, table)[from] != to[vschema.Primary] {
+		if tableAliases(source, target, table)[from] != to[vschema.Primary] {
 			rule(from, to[vschema.Primary])
 		}
-		for _, typ := range readers {
+		for _, typ := range readTypes {
 			if to[typ] != to[vschema.Primary] {
 				rule(from+"@"+typ, to[typ])
 			}
@@ -81,14 +81,13 @@ func lead(rules *vschema.Rules, source, target, table string, to homes) {
 	}
 }
 
-// inTheWay is a rule of somebody else's that would lead statements past those for a table; "" if there is none. One that leads to the source under a name of the table's own
-// does what a workflow begins with.
-func inTheWay(rules *vschema.Rules, source, target, table string) string {
+// conflictingRule returns the name of an existing rule that would bypass or contradict the workflow's rules for a table, or "". A rule from one of the table's names to the source is allowed, because a workflow starts with the same routing.
+func conflictingRule(rules *vschema.Rules, source, target, table string) string {
 	for _, r := range rules.Rules {
-		here := slices.Equal(r.ToTables, []string{source + "." + table})
-		mine := own(r, source, target, table)
+		toSource := slices.Equal(r.ToTables, []string{source + "." + table})
+		forTable := isRuleFor(r, source, target, table)
 		switch {
-		case mine && !here || !mine && (here || slices.Contains(r.ToTables, target+"."+table)):
+		case forTable && !toSource || !forTable && (toSource || slices.Contains(r.ToTables, target+"."+table)):
 			return r.FromTable
 		case r.FromKeyspace != "" && (r.ToKeyspace == source || r.ToKeyspace == target):
 			return r.FromKeyspace
@@ -97,7 +96,7 @@ func inTheWay(rules *vschema.Rules, source, target, table string) string {
 	return ""
 }
 
-// Owner is the workflow that moves a table which a change of the rules would lead elsewhere; "" if none does.
+// Owner returns a workflow and a table that it is moving, if the change from before to after would reroute that table. Otherwise it returns empty strings.
 func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow, table string) {
 	for _, m := range moving {
 		if !move.AcrossKeyspaces(m) || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
@@ -105,16 +104,16 @@ func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow
 		}
 		for _, t := range m.GetTables() {
 			name := t.GetName()
-			if t.GetInto() != "" { // it is only copied
+			if t.GetInto() != "" { // materialized, not moved
 				continue
 			}
-			mine := func(rules *vschema.Rules) string {
+			encodeRules := func(rules *vschema.Rules) string {
 				copied := &vschema.Rules{Rules: slices.Clone(rules.Rules)}
-				taken := without(copied, m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace(), name)
-				slices.SortFunc(taken, func(a, b vschema.Rule) int { return strings.Compare(a.FromTable, b.FromTable) })
-				return (&vschema.Rules{Rules: taken}).Encode()
+				removed := removeRules(copied, m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace(), name)
+				slices.SortFunc(removed, func(a, b vschema.Rule) int { return strings.Compare(a.FromTable, b.FromTable) })
+				return (&vschema.Rules{Rules: removed}).Encode()
 			}
-			if mine(before) != mine(after) {
+			if encodeRules(before) != encodeRules(after) {
 				return m.GetWorkflow(), name
 			}
 		}

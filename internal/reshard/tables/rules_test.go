@@ -12,21 +12,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLead: whatever keyspace a statement names, it finds the table where it is for its type of tablet, and the rules say so when they are read again.
-func TestLead(t *testing.T) {
+// TestSetRules checks that every name of a table resolves to the right keyspace for each tablet type, and that routesOf returns the same routes.
+func TestSetRules(t *testing.T) {
 	for _, c := range []struct {
-		to   homes
+		to   routes
 		want string
 	}{
-		{homes{"primary": "a", "replica": "a", "rdonly": "a"}, "b.t>a.t t>a.t"},
-		{homes{"primary": "b", "replica": "b", "rdonly": "b"}, "a.t>b.t t>b.t"},
-		{homes{"primary": "a", "replica": "b", "rdonly": "a"}, "a.t@replica>b.t b.t>a.t b.t@replica>b.t t>a.t t@replica>b.t"},
-		{homes{"primary": "b", "replica": "b", "rdonly": "a"}, "a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t t>b.t t@rdonly>a.t"},
+		{routes{"primary": "a", "replica": "a", "rdonly": "a"}, "b.t>a.t t>a.t"},
+		{routes{"primary": "b", "replica": "b", "rdonly": "b"}, "a.t>b.t t>b.t"},
+		{routes{"primary": "a", "replica": "b", "rdonly": "a"}, "a.t@replica>b.t b.t>a.t b.t@replica>b.t t>a.t t@replica>b.t"},
+		{routes{"primary": "b", "replica": "b", "rdonly": "a"}, "a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t t>b.t t@rdonly>a.t"},
 	} {
 		rules := &vschema.Rules{Rules: []vschema.Rule{
 			{FromTable: "other", ToTables: []string{"a.other"}}, {FromTable: "b.t@replica", ToTables: []string{"a.t"}}, {FromTable: "a.t", ToTables: []string{"b.t"}},
 		}}
-		lead(rules, "a", "b", "t", c.to)
+		setRules(rules, "a", "b", "t", c.to)
 		var got []string
 		for _, r := range rules.Rules[1:] {
 			got = append(got, r.FromTable+">"+strings.Join(r.ToTables, ","))
@@ -34,8 +34,8 @@ func TestLead(t *testing.T) {
 		if rules.Rules[0].FromTable != "other" || strings.Join(got, " ") != c.want {
 			t.Errorf("%v: %q, want %q", c.to, got, c.want)
 		}
-		if again := homesOf(rules, "a", "t"); fmt.Sprint(again) != fmt.Sprint(c.to) {
-			t.Errorf("read again they say %v, want %v", again, c.to)
+		if again := routesOf(rules, "a", "t"); fmt.Sprint(again) != fmt.Sprint(c.to) {
+			t.Errorf("routesOf returned %v, want %v", again, c.to)
 		}
 		cluster, problems := vschema.NewCluster(map[string]vschema.Input{"a": {Shards: []string{"0"}}, "b": {Shards: []string{"0"}}}, rules.Encode(), 1)
 		if len(problems) > 0 {
@@ -48,15 +48,15 @@ func TestLead(t *testing.T) {
 				}
 			}
 		}
-		without(rules, "a", "b", "t")
+		removeRules(rules, "a", "b", "t")
 		if len(rules.Rules) != 1 {
-			t.Errorf("%v are left", rules.Rules)
+			t.Errorf("remaining rules: %v", rules.Rules)
 		}
 	}
 }
 
-// TestInTheWay: rules that people have made are not overwritten, nor do any lead past those of a workflow.
-func TestInTheWay(t *testing.T) {
+// TestConflictingRule checks that user-defined rules are neither overwritten nor allowed to bypass the workflow's rules.
+func TestConflictingRule(t *testing.T) {
 	for text, want := range map[string]string{
 		``: "",
 		`{"rules": [{"from_table": "a.other", "to_tables": ["b.other"]}]}`: "",
@@ -73,20 +73,20 @@ func TestInTheWay(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := inTheWay(rules, "a", "b", "t"); got != want {
+		if got := conflictingRule(rules, "a", "b", "t"); got != want {
 			t.Errorf("%s: %q, want %q", text, got, want)
 		}
 	}
 }
 
-// TestOwner: nobody leads a table elsewhere while a workflow moves it, and everybody may change the other rules.
+// TestOwner checks that the rules of a table cannot change while it is being moved, and that other rules can.
 func TestOwner(t *testing.T) {
 	m := &reshardv1.Movement{
 		Workflow: proto.String("b.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
 		Sources: []*reshardv1.MovementEnd{{Keyspace: proto.String("a")}}, Targets: []*reshardv1.MovementEnd{{Keyspace: proto.String("b")}},
 	}
 	before := &vschema.Rules{}
-	lead(before, "a", "b", "t", homes{"primary": "a", "replica": "b", "rdonly": "a"})
+	setRules(before, "a", "b", "t", routes{"primary": "a", "replica": "b", "rdonly": "a"})
 	same := &vschema.Rules{Rules: append([]vschema.Rule{{FromTable: "other", ToTables: []string{"a.other"}}}, before.Rules...)}
 	for _, c := range []struct {
 		after *vschema.Rules

@@ -31,24 +31,24 @@ import (
 )
 
 const (
-	// drain is how long a transaction in progress gets to end by itself before its connection is cut.
-	drain = time.Second
-	// sessions is how many tables of a server are closed or opened at the same time. Each takes some writes of the server's disk, which they share.
-	sessions = 16
-	// tableTime is what a table takes at most to be closed or opened: three statements that change definitions. reopenTime is for whoever does not answer, as in package moves.
-	tableTime, reopenTime = 80 * time.Millisecond, time.Second
-	// settleTime is how long transactions across shards get that are being committed when the tables are closed.
-	settleTime = 2 * time.Second
-	// errTriggerExists is the servers' answer if somebody has closed the table already.
+	// drainTimeout is how long an open transaction may run before its connection is killed.
+	drainTimeout = time.Second
+	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once. Concurrent DDL statements share disk flushes.
+	maxConcurrentTables = 16
+	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a table. resumeWritesTimeout limits the wait for unreachable sources, as in package migrate.
+	perTableTimeout, resumeWritesTimeout = 80 * time.Millisecond, time.Second
+	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the tables are blocked.
+	crossShardCommitTimeout = 2 * time.Second
+	// errTriggerExists is the server error for a table that is already blocked.
 	errTriggerExists = 1359
 )
 
-// tabletTypes are the names of tablet types in routing rules.
+// tabletTypes maps tablet types to their names in routing rules.
 var tabletTypes = map[topov1.TabletType]string{
 	topov1.TabletType_TABLET_TYPE_PRIMARY: vschema.Primary, topov1.TabletType_TABLET_TYPE_REPLICA: vschema.Replica, topov1.TabletType_TABLET_TYPE_RDONLY: vschema.ReadOnly,
 }
 
-// rules are the routing rules as they are now, and their revision.
+// rules returns the current routing rules and their revision.
 func (j *job) rules(ctx context.Context) (*vschema.Rules, int64, error) {
 	rec, rev, err := j.Topo.RoutingRules(ctx)
 	if err != nil {
@@ -56,12 +56,12 @@ func (j *job) rules(ctx context.Context) (*vschema.Rules, int64, error) {
 	}
 	rules, err := vschema.ParseRules(rec.GetJson())
 	if err != nil {
-		return nil, 0, refused("the routing rules can't be read: %v", err)
+		return nil, 0, refused("cannot parse the routing rules: %v", err)
 	}
 	return rules, rev, nil
 }
 
-// reroute is a change of the rules for each table of a movement; an empty one if they are so already.
+// reroute applies change to the rules for each table of a movement and returns the topology change. The result is empty if the rules are unchanged.
 func (j *job) reroute(ctx context.Context, m *reshardv1.Movement, change func(rules *vschema.Rules, table string)) (topo.Change, error) {
 	rules, rev, err := j.rules(ctx)
 	if err != nil {
@@ -78,23 +78,23 @@ func (j *job) reroute(ctx context.Context, m *reshardv1.Movement, change func(ru
 	return topo.RoutingRulesChange(&topov1.RoutingRules{Json: &text}, rev)
 }
 
-// Lead implements moves.Front by routing rules.
-func (j *job) Lead(ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
+// RoutingChange implements migrate.TrafficSwitcher with routing rules.
+func (j *job) RoutingChange(ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
 	to := m.GetSources()[0].GetKeyspace()
 	if targets {
 		to = m.GetTargets()[0].GetKeyspace()
 	}
 	return j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
-		where := homesOf(rules, j.spec.GetSource(), table)
+		where := routesOf(rules, j.spec.GetSource(), table)
 		for _, t := range types {
 			where[tabletTypes[t]] = to
 		}
-		lead(rules, j.spec.GetSource(), j.spec.GetTarget(), table, where)
+		setRules(rules, j.spec.GetSource(), j.spec.GetTarget(), table, where)
 	})
 }
 
-// write makes a change of the rules.
-func (j *job) write(ctx context.Context, w *run.Work, detail string, change topo.Change) error {
+// commitRules writes a change of the rules to the topology.
+func (j *job) commitRules(ctx context.Context, w *run.Work, detail string, change topo.Change) error {
 	if len(change.Do) == 0 {
 		return nil
 	}
@@ -104,11 +104,11 @@ func (j *job) write(ctx context.Context, w *run.Work, detail string, change topo
 	})
 }
 
-// factRules are the rules for the tables that were there before.
+// factRules holds the rules that the tables had before the workflow.
 const factRules = "rules"
 
-// route leads all statements to the source, before the target has tables of these names.
-func (j *job) route(ctx context.Context, w *run.Work) error {
+// routeToSource routes all queries for the tables to the source. It runs before the tables are created on the target.
+func (j *job) routeToSource(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil && err == nil {
 		m, err = j.Plan(ctx)
@@ -119,8 +119,8 @@ func (j *job) route(ctx context.Context, w *run.Work) error {
 	source, target := j.spec.GetSource(), j.spec.GetTarget()
 	var before vschema.Rules
 	change, err := j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
-		before.Rules = append(before.Rules, without(rules, source, target, table)...)
-		lead(rules, source, target, table, homes{vschema.Primary: source, vschema.Replica: source, vschema.ReadOnly: source})
+		before.Rules = append(before.Rules, removeRules(rules, source, target, table)...)
+		setRules(rules, source, target, table, routes{vschema.Primary: source, vschema.Replica: source, vschema.ReadOnly: source})
 	})
 	if err != nil {
 		return err
@@ -130,32 +130,32 @@ func (j *job) route(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	return j.write(ctx, w, "statements for these tables go to "+source, change)
+	return j.commitRules(ctx, w, "route queries for these tables to "+source, change)
 }
 
-// unroute puts back the rules that were there before.
-func (j *job) unroute(ctx context.Context, w *run.Work) error {
+// restoreRules restores the rules from before the workflow.
+func (j *job) restoreRules(ctx context.Context, w *run.Work) error {
 	text, known := w.Facts().Text(factRules)
 	if !known { // nothing was changed yet
 		return nil
 	}
 	before, err := vschema.ParseRules(text)
 	if err != nil {
-		return run.NeverHeals(fmt.Errorf("the routing rules that were there before: %w", err))
+		return run.Permanent(fmt.Errorf("parse the saved routing rules: %w", err))
 	}
-	return j.forget(ctx, w, before)
+	return j.replaceRules(ctx, w, before)
 }
 
-// forget takes the workflow's rules away, and adds others.
-func (j *job) forget(ctx context.Context, w *run.Work, others *vschema.Rules) error {
+// replaceRules replaces the workflow's rules with the matching rules from others.
+func (j *job) replaceRules(ctx context.Context, w *run.Work, others *vschema.Rules) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
 	change, err := j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
-		without(rules, j.spec.GetSource(), j.spec.GetTarget(), table)
+		removeRules(rules, j.spec.GetSource(), j.spec.GetTarget(), table)
 		for _, r := range others.Rules {
-			if own(r, j.spec.GetSource(), j.spec.GetTarget(), table) {
+			if isRuleFor(r, j.spec.GetSource(), j.spec.GetTarget(), table) {
 				rules.Rules = append(rules.Rules, r)
 			}
 		}
@@ -163,17 +163,17 @@ func (j *job) forget(ctx context.Context, w *run.Work, others *vschema.Rules) er
 	if err != nil {
 		return err
 	}
-	return j.write(ctx, w, "these tables are not routed specially any more", change)
+	return j.commitRules(ctx, w, "remove the workflow's routing rules", change)
 }
 
-// lift takes away what kept applications from the side that does not serve.
-func (j *job) lift(ctx context.Context, w *run.Work) error {
+// removeBlocksAndRules removes the write blocks on the non-serving tables and, unless they are kept, the routing rules.
+func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	err = j.Cleanup(ctx, w, m.GetTargets(), "open what is left of the tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		return j.open(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), moves.TableNames(m), false)
+	err = j.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		return j.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), moves.TableNames(m), false)
 	})
 	if err != nil {
 		return err
@@ -182,15 +182,15 @@ func (j *job) lift(ctx context.Context, w *run.Work) error {
 	case err != nil || keep:
 		return err
 	case cancels:
-		return j.unroute(ctx, w)
+		return j.restoreRules(ctx, w)
 	}
-	return j.forget(ctx, w, &vschema.Rules{})
+	return j.replaceRules(ctx, w, &vschema.Rules{})
 }
 
-// keepsRules says whether the routing rules outlive the workflow, and whether it is cancelled.
+// keepsRules reports whether the routing rules outlive the workflow, and whether it is being canceled.
 func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	cancel := new(reshardv1.CancelArgs)
-	if under, err := w.Cancelling(cancel); under || err != nil {
+	if canceling, err := w.CancelArgs(cancel); canceling || err != nil {
 		return cancel.GetKeepRoutingRules(), true, err
 	}
 	complete := new(reshardv1.CompleteArgs)
@@ -203,89 +203,89 @@ func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
 }
 
-// lifted can't say that no table was closed meanwhile; running the step again does no harm.
-func (j *job) lifted(context.Context, *run.Work) fact.Truth { return fact.Unknown }
+// blocksRemoved always returns Unknown, because a table may have been blocked in the meantime. The step is safe to repeat.
+func (j *job) blocksRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
-// Look implements moves.Front.
-func (j *job) Look(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+// Precheck implements migrate.TrafficSwitcher.
+func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if w.Dry() {
 		return nil
 	}
 	if len(j.spec.GetTables()) == 0 && m.GetSources()[0].GetKeyspace() == j.spec.GetSource() {
-		err := j.Each(ctx, w, m.GetSources()[:1], "leaves nothing behind", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-			others, err := moves.Strangers(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+			others, err := moves.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
 			if err != nil {
 				return err
 			}
-			if others, err = j.notSequences(ctx, p.Shard.GetKeyspace(), others); err != nil || len(others) == 0 {
+			if others, err = j.excludeSequences(ctx, p.Shard.GetKeyspace(), others); err != nil || len(others) == 0 {
 				return err
 			}
-			return refused("%s has tables that were made after %s began to move all, and are not moved: %s. Drop them, or cancel and begin anew", p.Path(), j.ID, strings.Join(others, ", "))
+			return refused("%s has tables that were created after %s started moving all tables and are not being moved: %s; drop them, or cancel and recreate the workflow", p.Path(), j.ID, strings.Join(others, ", "))
 		})
 		if err != nil {
 			return err
 		}
 	}
-	if err := j.lookups(ctx, m); err != nil {
+	if err := j.checkLookupVindexes(ctx, m); err != nil {
 		return err
 	}
-	return j.count(ctx, w, m, false)
+	return j.advanceSequences(ctx, w, m, false)
 }
 
-func (j *job) notSequences(ctx context.Context, keyspace string, names []string) ([]string, error) {
-	doc, err := j.Document(ctx, keyspace)
+func (j *job) excludeSequences(ctx context.Context, keyspace string, names []string) ([]string, error) {
+	doc, err := j.VSchemaDocument(ctx, keyspace)
 	if err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(names, func(n string) bool { return doc.Tables[n].Type == vschema.TypeSequence }), nil
 }
 
-// Close implements moves.Front: the servers themselves refuse writes to these tables.
-func (j *job) Close(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	err := j.Each(ctx, w, m.GetSources(), "takes no more writes to these tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
-		if err := j.shut(ctx, p, m.GetSources()[at].GetDatabase(), moves.TableNames(m)); err != nil {
+// StopWrites implements migrate.TrafficSwitcher. Triggers on the source servers reject writes to the tables.
+func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+		if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), moves.TableNames(m)); err != nil {
 			return err
 		}
-		if err := moves.Decided(ctx, conn, settleTime); err != nil {
+		if err := moves.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
 			return err
 		}
-		now, err := feed.Position(ctx, conn)
+		position, err := feed.Position(ctx, conn)
 		if err != nil {
 			return err
 		}
-		return moves.Ended(w, p.Shard.GetName(), now.String())
+		return moves.RecordFinalPosition(w, p.Shard.GetName(), position.String())
 	})
 	if err != nil || w.Dry() {
 		return err
 	}
-	return j.count(ctx, w, m, true)
+	return j.advanceSequences(ctx, w, m, true)
 }
 
-// shut closes tables of a server.
-func (j *job) shut(ctx context.Context, p *servers.Primary, database string, names []string) error {
-	return j.perTable(ctx, p, database, names, func(ctx context.Context, conn *client.Conn, name string) error {
-		return close(ctx, conn, database, name, j.deps.Trusted)
+// blockTables blocks writes to tables on one server.
+func (j *job) blockTables(ctx context.Context, p *servers.Primary, database string, names []string) error {
+	return j.eachTableWithDrain(ctx, p, database, names, func(ctx context.Context, conn *client.Conn, name string) error {
+		return blockTable(ctx, conn, database, name, j.deps.Trusted)
 	})
 }
 
-// perTable acts on tables of a server that must not be used meanwhile. Whoever uses one gets a moment to end that.
-func (j *job) perTable(ctx context.Context, p *servers.Primary, database string, names []string, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
+// eachTableWithDrain is like eachTable for actions that need an exclusive lock. After drainTimeout it kills the sessions that may be blocking them.
+func (j *job) eachTableWithDrain(ctx context.Context, p *servers.Primary, database string, names []string, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
 	done := make(chan error, 1)
 	go func() { done <- j.eachTable(ctx, p, names, fn) }()
-	timer := time.NewTimer(drain)
+	timer := time.NewTimer(drainTimeout)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
 	case <-timer.C:
 	}
-	return errors.Join(j.evict(ctx, p, database, names), <-done)
+	return errors.Join(j.killBlockers(ctx, p, database, names), <-done)
 }
 
-// eachTable acts on tables of a server, each in a session of its own.
+// eachTable calls fn for tables of a server concurrently, each in its own session.
 func (j *job) eachTable(ctx context.Context, p *servers.Primary, names []string, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(sessions)
+	g.SetLimit(maxConcurrentTables)
 	for _, name := range names {
 		g.Go(func() error {
 			conn, err := servers.Dial(ctx, p.Tablet, j.Login)
@@ -299,9 +299,9 @@ func (j *job) eachTable(ctx context.Context, p *servers.Primary, names []string,
 	return g.Wait()
 }
 
-// lock keeps everybody else from a table until the session ends.
-func lock(ctx context.Context, conn *client.Conn, database, name string) error {
-	// A server keeps the lock of a session whose host has vanished until it gives it up.
+// lockTable locks a table exclusively until the session ends.
+func lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
+	// If this host disappears, the server holds the lock until wait_timeout expires.
 	for _, sql := range []string{"SET SESSION lock_wait_timeout = 2, wait_timeout = 5", "LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE"} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("lock table %s: %w", name, err)
@@ -310,29 +310,29 @@ func lock(ctx context.Context, conn *client.Conn, database, name string) error {
 	return nil
 }
 
-// close closes one table. It takes its lock once for all that it changes.
-func close(ctx context.Context, conn *client.Conn, database, name string, trusted []string) error {
-	if err := lock(ctx, conn, database, name); err != nil {
+// blockTable blocks writes to one table. It takes the table lock once for all triggers.
+func blockTable(ctx context.Context, conn *client.Conn, database, name string, trusted []string) error {
+	if err := lockTable(ctx, conn, database, name); err != nil {
 		return err
 	}
-	open := gate.Open(database, name)
-	for i, sql := range gate.Close(database, name, trusted...) {
+	unblock := gate.UnblockWritesSQL(database, name)
+	for i, sql := range gate.BlockWritesSQL(database, name, trusted...) {
 		_, err := conn.Exec(ctx, sql)
-		if answer, ok := errors.AsType[*wire.MySQLError](err); ok && answer.Errno == errTriggerExists {
-			// It is made anew: agents open tables that have been closed for long.
-			if _, err = conn.Exec(ctx, open[i]); err == nil {
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errTriggerExists {
+			// Recreate the trigger to reset its age, because agents remove old write blocks.
+			if _, err = conn.Exec(ctx, unblock[i]); err == nil {
 				_, err = conn.Exec(ctx, sql)
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("close table %s: %w", name, err)
+			return fmt.Errorf("block writes to table %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// evict cuts the connections of those off who have been in a transaction for longer than they may, if they do nothing just then or use one of the tables.
-func (j *job) evict(ctx context.Context, p *servers.Primary, database string, names []string) error {
+// killBlockers kills sessions whose transaction is older than drainTimeout and that are idle or using one of the tables.
+func (j *job) killBlockers(ctx context.Context, p *servers.Primary, database string, names []string) error {
 	conn, err := servers.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return err
@@ -346,65 +346,65 @@ func (j *job) evict(ctx context.Context, p *servers.Primary, database string, na
 	for i, t := range j.deps.Trusted {
 		trusted[i] = value.String(t)
 	}
-	rows, err := j.AskAdministrator(ctx, p, "SELECT p.id, p.command, COALESCE(p.info, '') FROM information_schema.innodb_trx t JOIN information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = "+value.String(database)+" AND p.user NOT IN ("+
-		strings.Join(trusted, ", ")+", 'system user', 'event_scheduler') AND t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM') - INTERVAL "+fmt.Sprint(int(drain.Seconds()))+" SECOND")
+	rows, err := j.AdminQuery(ctx, p, "SELECT p.id, p.command, COALESCE(p.info, '') FROM information_schema.innodb_trx t JOIN information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = "+value.String(database)+" AND p.user NOT IN ("+
+		strings.Join(trusted, ", ")+", 'system user', 'event_scheduler') AND t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM') - INTERVAL "+fmt.Sprint(int(drainTimeout.Seconds()))+" SECOND")
 	for _, r := range rows {
 		if r[1] != "Sleep" && !slices.ContainsFunc(names, func(n string) bool { return move.Mentions(r[2], n) }) {
 			continue
 		}
 		id, err := strconv.ParseUint(r[0], 10, 64)
 		if err != nil {
-			return fmt.Errorf("the id of a session: %w", err)
+			return fmt.Errorf("parse connection ID: %w", err)
 		}
-		_, gone := j.AskAdministrator(ctx, p, fl.Kill(id))
-		_ = gone // it has ended by itself; whoever still holds a table keeps it from being closed, which says so
+		_, killErr := j.AdminQuery(ctx, p, fl.Kill(id))
+		_ = killErr // already ended, or else the table lock will fail and report it
 	}
 	return err
 }
 
-// Reopen implements moves.Front. It takes as long as there are tables.
-func (j *job) Reopen(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reopenTime+time.Duration(len(m.GetTables()))*tableTime/sessions)
+// ResumeWrites implements migrate.TrafficSwitcher. Its timeout grows with the number of tables.
+func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables)
 	defer cancel()
-	return j.letIn(ctx, w, m)
+	return j.unblockSources(ctx, w, m)
 }
 
-// Opened implements moves.Front: tables that were closed when the other side began to serve are opened.
-func (j *job) Opened(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.letIn(ctx, w, m)
+// WaitWritable implements migrate.TrafficSwitcher. It removes write blocks that an earlier cutover left on the newly serving tables.
+func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.unblockSources(ctx, w, m)
 }
 
-func (j *job) letIn(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.Each(ctx, w, m.GetSources(), "takes writes to these tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
+func (j *job) unblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	return j.Each(ctx, w, m.GetSources(), "unblock writes to these tables", func(ctx context.Context, at int, p *servers.Primary, conn *client.Conn) error {
 		return moves.Await(ctx, func() error {
-			return j.open(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), moves.TableNames(m), true)
+			return j.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), moves.TableNames(m), true)
 		})
 	})
 }
 
-// open opens those of some tables that are closed. If it is urgent nobody who uses one keeps the others waiting for long.
-func (j *job) open(ctx context.Context, w *run.Work, p *servers.Primary, conn *client.Conn, database string, names []string, urgent bool) error {
-	_, rows, err := conn.QueryAll(ctx, gate.ListClosed())
+// unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions that delay it.
+func (j *job) unblockTables(ctx context.Context, w *run.Work, p *servers.Primary, conn *client.Conn, database string, names []string, urgent bool) error {
+	_, rows, err := conn.QueryAll(ctx, gate.ListWriteBlocksSQL())
 	if err != nil {
 		return err
 	}
-	var closed []string
+	var blocked []string
 	for _, r := range rows {
 		if r[0].String() == database && slices.Contains(names, r[1].String()) {
-			closed = append(closed, r[1].String())
+			blocked = append(blocked, r[1].String())
 		}
 	}
-	open := func(ctx context.Context, conn *client.Conn, name string) error {
-		if err := lock(ctx, conn, database, name); err != nil {
+	unblock := func(ctx context.Context, conn *client.Conn, name string) error {
+		if err := lockTable(ctx, conn, database, name); err != nil {
 			return err
 		}
-		if err := j.Owns(ctx, w); err != nil { // whoever has it from now on closes the table behind this lock
+		if err := j.CheckOwnership(ctx, w); err != nil { // a later owner must wait for this lock to block the table
 			return err
 		}
-		return apply.Open(ctx, conn, database, name)
+		return apply.UnblockWrites(ctx, conn, database, name)
 	}
 	if !urgent {
-		return j.eachTable(ctx, p, closed, open)
+		return j.eachTable(ctx, p, blocked, unblock)
 	}
-	return j.perTable(ctx, p, database, closed, open)
+	return j.eachTableWithDrain(ctx, p, database, blocked, unblock)
 }

@@ -16,242 +16,240 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Facts of a comparison, for who shows it.
+// Keys of the workflow facts that a verification records.
 const (
-	// FactRows is how many rows were compared, each time that one was.
+	// FactRows counts row comparisons. A row counts each time it is compared.
 	FactRows = "rows"
-	// FactWrong is how many rows are not as they should be, FactRestless how many changed too fast to be compared.
-	FactWrong, FactRestless = "wrong_rows", "restless_rows"
-	// FactSkipped is how many tablets and tables could not be compared.
+	// FactWrong counts the rows that differ or are misplaced. FactUnverified counts those that changed too fast to be compared.
+	FactWrong, FactUnverified = "wrong_rows", "restless_rows"
+	// FactSkipped counts the tablets and tables that could not be compared.
 	FactSkipped = "not_compared"
 
-	// FactRounds is how often all has been compared, of a comparison that goes on.
+	// FactRounds counts the completed rounds of a continuous verification.
 	FactRounds = "rounds"
 
-	// These are only for who goes on: the part of the work that is under way, its bookmark, the first of the wrong rows, and
-	// what was not compared.
+	// These keys are used only to resume. They hold the current unit, its cursor, the first findings and the reasons for skipped work.
 	factAt, factAfter, factNamed, factReasons = "at", "after", "named", "reasons"
-	// Who reigned when the shard under way was begun, and what was known before it.
+	// factPrimary and factBefore hold the primary and the counts at the start of the current shard.
 	factPrimary, factBefore = "primary", "before"
 )
 
-// errOtherTables says that a table may have got a name that had been passed already.
-var errOtherTables = errors.New("tables were made, renamed or dropped meanwhile, so one with a new name may be left out")
+// errTablesChanged indicates that a table may have been given a name that the scan has already passed.
+var errTablesChanged = errors.New("tables were created, renamed or dropped during the verification, so a table with a new name may have been skipped")
 
-// finding is a row that is not as it should be.
+// finding is a row that differs or is misplaced.
 type finding struct{ table, row, tablet string }
 
 const separator = "\t"
 
-func (f finding) String() string { return f.table + separator + clip(f.row) + separator + f.tablet }
+func (f finding) String() string { return f.table + separator + truncate(f.row) + separator + f.tablet }
 
-// memory is what a book needs of run.Work.
-type memory interface {
+// factStore is the part of run.Work that a checkpoint needs.
+type factStore interface {
 	Facts() workflow.Facts
 	Set(name string, v *workflowv1.Value) error
 	Save(ctx context.Context) error
 	Explain(e *workflowv1.Evidence)
 }
 
-// book is what is known so far, as the workflow remembers it.
-type book struct {
-	work            memory
-	at              string
-	primary         string
-	before          counts
-	mark            bookmark
-	rows            int64
-	wrong, restless int64
-	// named are findings as text.
-	named, skipped []string
-	saved          time.Time
+// checkpoint is the progress of a verification, as stored in the workflow. The work is divided into units, each of one table on one tablet.
+type checkpoint struct {
+	work              factStore
+	unit              string
+	primary           string
+	beforeShard       counts
+	cursor            unitCursor
+	rows              int64
+	wrong, unverified int64
+	// findings holds encoded findings, and skipped the reasons for skipped work.
+	findings, skipped []string
+	saved             time.Time
 }
 
-// bookmark is how far the part under way is.
-type bookmark struct {
-	// After is the last row that was dealt with, and Order the KeyDigest of its table.
-	After move.Place `json:"after,omitempty"`
-	Order uint64     `json:"order"`
-	// Before was known when the part was begun.
+// unitCursor is the progress within the current unit.
+type unitCursor struct {
+	// After is the key of the last processed row. KeyDigest is the move.Table.KeyDigest for which it is valid.
+	After     move.Key `json:"after,omitempty"`
+	KeyDigest uint64   `json:"order"`
+	// Before holds the counts at the start of the unit.
 	Before counts `json:"before"`
-	// Tables is a digest of the names of the shard's tables; "" if nobody knows them.
+	// Tables is a digest of the shard's table names, or "" if they are unknown.
 	Tables string `json:"tables"`
 }
 
-// counts are what was known before a shard or a part: rows, wrong and restless ones, and how many findings and reasons there were.
+// counts holds the numbers of compared, wrong and unverified rows, of findings and of skip reasons.
 type counts [5]int64
 
-func (b *book) counts() counts {
-	return counts{b.rows, b.wrong, b.restless, int64(len(b.named)), int64(len(b.skipped))}
+func (c *checkpoint) counts() counts {
+	return counts{c.rows, c.wrong, c.unverified, int64(len(c.findings)), int64(len(c.skipped))}
 }
 
-// forget takes back what has become known since.
-func (b *book) forget(was counts) {
-	b.rows, b.wrong, b.restless, b.named, b.skipped = was[0], was[1], was[2], b.named[:was[3]], b.skipped[:was[4]]
+// restoreCounts discards the results recorded since saved was taken.
+func (c *checkpoint) restoreCounts(saved counts) {
+	c.rows, c.wrong, c.unverified, c.findings, c.skipped = saved[0], saved[1], saved[2], c.findings[:saved[3]], c.skipped[:saved[4]]
 }
 
-// reign begins a shard, or goes on with it. If another reigns by now all of it is done again: who was the primary until then has not been compared with anybody.
-// Other tables are no reason for that, or it would never end where some come and go all the time.
-func (b *book) reign(shard, alias, tables string) {
+// beginShard starts or resumes a shard. It restarts the shard if the primary has changed, because the former primary has not been compared as a replica. A changed set of tables does not restart it, or a verification would never finish where tables are created and dropped constantly.
+func (c *checkpoint) beginShard(shard, alias, tables string) {
 	key := shard + " " + alias
 	switch {
-	case b.primary == key && b.mark.Tables != "":
-		if b.mark.Tables != tables {
-			b.skip(shard, errOtherTables)
+	case c.primary == key && c.cursor.Tables != "":
+		if c.cursor.Tables != tables {
+			c.skip(shard, errTablesChanged)
 		}
-		b.mark.Tables = tables
+		c.cursor.Tables = tables
 		return
-	case strings.HasPrefix(b.primary, shard+" "):
-		b.forget(b.before)
-		b.at, b.mark = shard, bookmark{}
-	case b.passed(shard):
-		return // it is done
+	case strings.HasPrefix(c.primary, shard+" "):
+		c.restoreCounts(c.beforeShard)
+		c.unit, c.cursor = shard, unitCursor{}
+	case c.passed(shard):
+		return // already finished
 	}
-	b.primary, b.before, b.mark.Tables = key, b.counts(), tables
+	c.primary, c.beforeShard, c.cursor.Tables = key, c.counts(), tables
 }
 
-// open reads what earlier attempts have left.
-func open(w memory) *book {
+// loadCheckpoint loads the progress of earlier attempts.
+func loadCheckpoint(w factStore) *checkpoint {
 	f := w.Facts()
-	b := &book{work: w, saved: time.Now()}
+	c := &checkpoint{work: w, saved: time.Now()}
 	var begun bool
-	if b.at, begun = f.Text(factAt); !begun { // what was counted is that of the round before
-		return b
+	if c.unit, begun = f.Text(factAt); !begun { // any counts belong to the previous round
+		return c
 	}
-	b.primary, _ = f.Text(factPrimary)
+	c.primary, _ = f.Text(factPrimary)
 	if before, ok := f.Data(factBefore); ok {
-		_ = json.Unmarshal(before, &b.before) // this package has written it
+		_ = json.Unmarshal(before, &c.beforeShard) // written by this package
 	}
-	if mark, ok := f.Data(factAfter); ok && json.Unmarshal(mark, &b.mark) != nil {
-		b.mark = bookmark{} // the shard is done again
+	if cursor, ok := f.Data(factAfter); ok && json.Unmarshal(cursor, &c.cursor) != nil {
+		c.cursor = unitCursor{} // restart the shard
 	}
-	b.rows, _ = f.Number(FactRows)
-	b.wrong, _ = f.Number(FactWrong)
-	b.restless, _ = f.Number(FactRestless)
-	b.named, _ = f.Texts(factNamed)
-	b.skipped, _ = f.Texts(factReasons)
-	return b
+	c.rows, _ = f.Number(FactRows)
+	c.wrong, _ = f.Number(FactWrong)
+	c.unverified, _ = f.Number(FactUnverified)
+	c.findings, _ = f.Texts(factNamed)
+	c.skipped, _ = f.Texts(factReasons)
+	return c
 }
 
-// begin says whether a part of the work is still to be done, and behind which row. Parts come in the order of their names. One whose table has got another order is done again.
-func (b *book) begin(part string, order uint64) (after move.Place, todo bool) {
+// beginUnit reports whether a unit still needs to be processed, and after which key. Units must be processed in name order. A unit is restarted if its table's key has changed.
+func (c *checkpoint) beginUnit(unit string, keyDigest uint64) (after move.Key, todo bool) {
 	switch {
-	case b.passed(part):
+	case c.passed(unit):
 		return nil, false
-	case part == b.at && order == b.mark.Order:
-		return b.mark.After, true
-	case part == b.at && b.mark.After != nil:
-		reasons := b.skipped // they are not the part's
-		b.forget(b.mark.Before)
-		b.skipped = reasons
+	case unit == c.unit && keyDigest == c.cursor.KeyDigest:
+		return c.cursor.After, true
+	case unit == c.unit && c.cursor.After != nil:
+		reasons := c.skipped // not specific to the unit
+		c.restoreCounts(c.cursor.Before)
+		c.skipped = reasons
 	}
-	b.at, b.mark = part, bookmark{Order: order, Before: b.counts(), Tables: b.mark.Tables}
+	c.unit, c.cursor = unit, unitCursor{KeyDigest: keyDigest, Before: c.counts(), Tables: c.cursor.Tables}
 	return nil, true
 }
 
-// passed says that an earlier attempt has come further than this part.
-func (b *book) passed(part string) bool { return part < b.at }
+// passed reports whether the verification is already past unit.
+func (c *checkpoint) passed(unit string) bool { return unit < c.unit }
 
-// note writes down what has come of some rows, the last of which is at after.
-func (b *book) note(ctx context.Context, after move.Place, rows, restless uint64, wrong []finding) error {
-	if b.mark.After = after; after == nil { // the part is done
-		b.at += "\x00"
+// record adds the results for a chunk that ends at after.
+func (c *checkpoint) record(ctx context.Context, after move.Key, rows, unverified uint64, wrong []finding) error {
+	if c.cursor.After = after; after == nil { // the unit is finished
+		c.unit += "\x00"
 	}
-	b.rows, b.restless = b.rows+int64(rows), b.restless+int64(restless)
-	b.wrong += int64(len(wrong))
-	for _, f := range wrong[:min(max(0, maxNamed-len(b.named)), len(wrong))] {
-		b.named = append(b.named, f.String())
+	c.rows, c.unverified = c.rows+int64(rows), c.unverified+int64(unverified)
+	c.wrong += int64(len(wrong))
+	for _, f := range wrong[:min(max(0, maxListedFindings-len(c.findings)), len(wrong))] {
+		c.findings = append(c.findings, f.String())
 	}
-	if time.Since(b.saved) < saveEvery {
+	if time.Since(c.saved) < checkpointInterval {
 		return nil
 	}
-	return b.save(ctx)
+	return c.save(ctx)
 }
 
-// skip writes down what can't be compared.
-func (b *book) skip(what string, why error) {
-	line := fmt.Sprintf("%s: %v", what, why)
-	if len(b.skipped) < maxNamed && !slices.Contains(b.skipped, clip(line)) {
-		b.skipped = append(b.skipped, clip(line))
+// skip records why something could not be compared.
+func (c *checkpoint) skip(scope string, cause error) {
+	line := fmt.Sprintf("%s: %v", scope, cause)
+	if len(c.skipped) < maxListedFindings && !slices.Contains(c.skipped, truncate(line)) {
+		c.skipped = append(c.skipped, truncate(line))
 	}
 }
 
-func clip(s string) string {
-	const most = 200
-	if len(s) > most {
-		s = strings.ToValidUTF8(s[:most], "") + "..."
+func truncate(s string) string {
+	const maxLen = 200
+	if len(s) > maxLen {
+		s = strings.ToValidUTF8(s[:maxLen], "") + "..."
 	}
 	return s
 }
 
-func (b *book) set() error {
-	before, err := json.Marshal(b.before)
+func (c *checkpoint) setFacts() error {
+	before, err := json.Marshal(c.beforeShard)
 	if err != nil {
 		return err
 	}
-	mark, err := json.Marshal(b.mark) // a key's bytes need not be UTF-8, as those of a text must
+	cursor, err := json.Marshal(c.cursor) // stored as data, because keys may not be valid UTF-8
 	if err != nil {
 		return err
 	}
 	for name, v := range map[string]*workflowv1.Value{
-		factPrimary: workflow.Text(b.primary), factBefore: workflow.Data(before), FactSkipped: workflow.Number(int64(len(b.skipped))),
-		factAt: workflow.Text(b.at), factAfter: workflow.Data(mark), FactRows: workflow.Number(b.rows), FactWrong: workflow.Number(b.wrong),
-		FactRestless: workflow.Number(b.restless), factNamed: workflow.Texts(b.named), factReasons: workflow.Texts(b.skipped),
+		factPrimary: workflow.Text(c.primary), factBefore: workflow.Data(before), FactSkipped: workflow.Number(int64(len(c.skipped))),
+		factAt: workflow.Text(c.unit), factAfter: workflow.Data(cursor), FactRows: workflow.Number(c.rows), FactWrong: workflow.Number(c.wrong),
+		FactUnverified: workflow.Number(c.unverified), factNamed: workflow.Texts(c.findings), factReasons: workflow.Texts(c.skipped),
 	} {
-		if err := b.work.Set(name, v); err != nil {
+		if err := c.work.Set(name, v); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// save makes what is known outlive this node.
-func (b *book) save(ctx context.Context) error {
-	b.saved = time.Now()
-	if err := b.set(); err != nil {
+// save persists the checkpoint so that another control node can resume from it.
+func (c *checkpoint) save(ctx context.Context) error {
+	c.saved = time.Now()
+	if err := c.setFacts(); err != nil {
 		return err
 	}
-	return b.work.Save(ctx)
+	return c.work.Save(ctx)
 }
 
-// close leaves the result.
-func (b *book) close(scope string) error {
-	if err := b.set(); err != nil {
+// finish stores the result and clears the resume state.
+func (c *checkpoint) finish(scope string) error {
+	if err := c.setFacts(); err != nil {
 		return err
 	}
 	for _, name := range []string{factAt, factAfter, factNamed, factReasons, factPrimary, factBefore} {
-		if err := b.work.Set(name, nil); err != nil {
+		if err := c.work.Set(name, nil); err != nil {
 			return err
 		}
 	}
-	b.work.Explain(b.result(scope))
+	c.work.Explain(c.result(scope))
 	return nil
 }
 
-// result says for people what came of it.
-func (b *book) result(scope string) *workflowv1.Evidence {
-	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &scope, Unknown: b.skipped}
-	words := fmt.Sprintf("%d rows were compared, and all are as they should be", b.rows)
-	if b.restless > 0 {
+// result summarizes the verification for the operator.
+func (c *checkpoint) result(scope string) *workflowv1.Evidence {
+	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &scope, Unknown: c.skipped}
+	summary := fmt.Sprintf("%d rows were compared, and all are correct", c.rows)
+	if c.unverified > 0 {
 		e.Problem = proto.String("not_all_compared")
-		words = fmt.Sprintf("%d rows were looked at, and no difference was found", b.rows)
+		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.rows)
 	}
-	if len(b.skipped) > 0 {
+	if len(c.skipped) > 0 {
 		e.Problem = proto.String("not_all_compared")
-		words += "; what is named below could not be compared"
+		summary += "; the items listed below could not be compared"
 	}
-	if b.wrong > 0 {
+	if c.wrong > 0 {
 		e.Problem = proto.String("rows_differ")
-		words = fmt.Sprintf("%d rows were compared, and %d are not as they should be", b.rows, b.wrong)
-		if int(b.wrong) > len(b.named) {
-			words += fmt.Sprintf(", of which the first %d are named", len(b.named))
+		summary = fmt.Sprintf("%d rows were compared, and %d differ or are misplaced", c.rows, c.wrong)
+		if int(c.wrong) > len(c.findings) {
+			summary += fmt.Sprintf(", of which the first %d are listed", len(c.findings))
 		}
 	}
-	if b.restless > 0 {
-		words += fmt.Sprintf("; %d changed too fast to be compared", b.restless)
+	if c.unverified > 0 {
+		summary += fmt.Sprintf("; %d changed too fast to be compared", c.unverified)
 	}
-	e.Decision = &words
-	for _, text := range b.named {
+	e.Decision = &summary
+	for _, text := range c.findings {
 		f := strings.SplitN(text, separator, 3)
 		if len(f) == 3 {
 			e.Observations = append(e.Observations, &workflowv1.Observation{Fact: &f[0], Value: &f[1], Source: &f[2]})

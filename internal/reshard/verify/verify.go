@@ -1,8 +1,6 @@
-// Package verify is a kind of workflow: it compares the tables of every replica with those of its primary, and looks whether the rows of a sharded keyspace
-// are on the shards where its vschema says, while everything goes on.
+// Package verify implements the workflow that compares each replica with its primary while both stay online. In a sharded keyspace it also checks that every row is on the shard that the vschema assigns to it.
 //
-// It reads servers by SQL and changes nothing. It remembers how far it has come, so that another control node goes on there. What it finds it writes into the
-// workflow's facts; nothing is repaired by itself.
+// The workflow only reads and repairs nothing. It stores its findings and a checkpoint in the workflow's facts, so another control node can resume it.
 package verify
 
 import (
@@ -27,28 +25,28 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Kind is the kind's name.
+// Kind is the name of the workflow kind.
 const Kind = "verify"
 
 const (
-	// tries is how many times the comparison may fail: a server that is away for minutes is waited for.
-	tries = 20
-	// saveEvery is how often the place is written down.
-	saveEvery = 5 * time.Second
-	// maxNamed is how many findings are kept with their rows; of the others only the number is.
-	maxNamed = 50
+	// maxAttempts is high enough to outlast a server outage of several minutes.
+	maxAttempts = 20
+	// checkpointInterval is how often the checkpoint is saved.
+	checkpointInterval = 5 * time.Second
+	// maxListedFindings limits the findings that are stored with their row keys. Further findings are only counted.
+	maxListedFindings = 50
 )
 
-// Deps are what the kind works with.
+// Deps holds the dependencies of the workflow.
 type Deps struct {
 	Topo *topo.Topo
 	// Login is the account for copies and streams.
 	Login credentials.Login
-	// VSchema compiles that of all keyspaces as it is now.
+	// VSchema compiles the current vschema of all keyspaces.
 	VSchema func(ctx context.Context) (*vschema.Cluster, error)
 }
 
-// Kinds returns the kind.
+// Kinds returns the verify workflow kind.
 func Kinds(d Deps) []run.Kind { return []run.Kind{kind{d}} }
 
 type kind struct{ Deps }
@@ -59,7 +57,7 @@ func (kind) Name() string { return Kind }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "a comparison has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a verify workflow has no operation "+name)
 	}
 	spec := new(reshardv1.VerifySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
@@ -70,21 +68,21 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{{
-		Step: workflow.Step{Name: "compare", Changes: "nothing: it reads the tables of " + spec.GetKeyspace(), ReadOnly: true, Tries: tries},
+		Step: workflow.Step{Name: "compare", Changes: "nothing: reads the tables of " + spec.GetKeyspace(), ReadOnly: true, Tries: maxAttempts},
 		Do:   j.compare,
 	}}}, nil
 }
 
-// job is one comparison.
+// job holds the state of one verification.
 type job struct {
 	Deps
 	spec *reshardv1.VerifySpec
 }
 
-// compare compares all once, or again and again until something is wrong.
+// compare runs one round or, if the spec has an interval, repeats until it finds a wrong row.
 func (j *job) compare(ctx context.Context, w *run.Work) error {
 	for {
-		err := j.once(ctx, w)
+		err := j.runRound(ctx, w)
 		every := j.spec.GetEvery().AsDuration()
 		if wrong, _ := w.Facts().Number(FactWrong); err != nil || every <= 0 || wrong > 0 || w.Dry() {
 			return err
@@ -100,15 +98,15 @@ func (j *job) compare(ctx context.Context, w *run.Work) error {
 			timer.Stop()
 			return ctx.Err()
 		}
-		// What was counted is that of the round before.
-		if err := errors.Join(w.Set(FactRows, nil), w.Set(FactRestless, nil), w.Set(FactSkipped, nil)); err != nil {
+		// Reset the counts of the previous round.
+		if err := errors.Join(w.Set(FactRows, nil), w.Set(FactUnverified, nil), w.Set(FactSkipped, nil)); err != nil {
 			return err
 		}
 	}
 }
 
-// once goes through the shards, from where an earlier attempt ended.
-func (j *job) once(ctx context.Context, w *run.Work) error {
+// runRound verifies all shards, starting at the saved checkpoint.
+func (j *job) runRound(ctx context.Context, w *run.Work) error {
 	shards, err := j.Topo.Shards(ctx, j.spec.GetKeyspace())
 	if err != nil {
 		return err
@@ -117,24 +115,24 @@ func (j *job) once(ctx context.Context, w *run.Work) error {
 		shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool { return !slices.Contains(j.spec.GetShards(), s.GetName()) })
 	}
 	if len(shards) == 0 {
-		return run.NeverHeals(fmt.Errorf("keyspace %s has none of the shards %s", j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
+		return run.Permanent(fmt.Errorf("keyspace %s has none of the shards %s", j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
 	}
 	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	cluster, err := j.VSchema(ctx)
 	if err != nil {
 		return err
 	}
-	b := open(w)
+	b := loadCheckpoint(w)
 	for _, s := range shards {
 		if w.Dry() {
-			w.Note(j.spec.GetKeyspace()+"/"+s.GetName(), "compare each replica with the primary, and see whether the rows belong here")
+			w.Note(j.spec.GetKeyspace()+"/"+s.GetName(), "compare each replica with the primary and check for misplaced rows")
 			continue
 		}
-		v := visit{job: j, book: b, shard: s, place: cluster.Keyspace(j.spec.GetKeyspace())}
+		v := shardCheck{job: j, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}
 		if err := v.run(ctx); err != nil {
-			w.Explain(b.result(j.spec.GetKeyspace())) // what was found until now
-			return errors.Join(err, b.set())
+			w.Explain(b.result(j.spec.GetKeyspace())) // report partial results
+			return errors.Join(err, b.setFacts())
 		}
 	}
-	return b.close(j.spec.GetKeyspace())
+	return b.finish(j.spec.GetKeyspace())
 }

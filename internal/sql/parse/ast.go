@@ -1,14 +1,12 @@
 package parse
 
-// Span is a half-open range of byte offsets [Start, End) into the source text of the statement.
-// Every node has one, so that a statement is rewritten by editing the client's own bytes. It runs from the node's first
-// token to its last: an executed comment (/*!80000 .. */) may open inside a span and close behind it.
+// Span is a half-open range [Start, End) of byte offsets in the statement text. Every node has a span, so a statement can be rewritten by editing the original bytes. A span runs from the node's first token to its last. An executable comment (/*!80000 .. */) may open inside a span and close after it.
 type Span struct{ Start, End int }
 
 // Text returns the bytes of src that the span covers. It aliases src.
 func (s Span) Text(src []byte) []byte { return src[s.Start:s.End] }
 
-// Range makes a Span usable as the embedded part of a node.
+// Range returns s. It lets a type implement Node by embedding Span.
 func (s Span) Range() Span { return s }
 
 // Node is any part of the tree.
@@ -32,7 +30,7 @@ type TableExpr interface {
 	tableExpr()
 }
 
-// Ident is a name as it was written and as it is meant (quotes removed, doubled quotes resolved).
+// Ident is an identifier. Span covers it as written, and Name is the unquoted value.
 type Ident struct {
 	Span
 	Name string // "" means absent
@@ -62,8 +60,7 @@ type CTE struct {
 	Query   Query
 }
 
-// Query is anything that returns rows as a body: *SelectStmt, *SetOpStmt, *ValuesStmt, *TableStmt.
-// Parentheses around a query are kept as *ParenQuery.
+// Query is a query expression: *SelectStmt, *SetOpStmt, *ValuesStmt or *TableStmt. A parenthesized query is a *ParenQuery.
 type Query interface {
 	Statement
 	query()
@@ -123,7 +120,7 @@ type Limit struct {
 	Span   // including the keyword
 	Count  Expr
 	Offset Expr
-	Raw    bool // a form beyond these (ROWS EXAMINED, FETCH ... WITH TIES): do not rewrite
+	Raw    bool // an extended form (ROWS EXAMINED, FETCH ... WITH TIES); do not rewrite
 }
 
 // LockClause is a locking clause of a select.
@@ -221,7 +218,7 @@ type Derived struct {
 	Columns []Ident
 }
 
-// ParenTable is a parenthesised list of references.
+// ParenTable is a parenthesized list of table references.
 type ParenTable struct {
 	Span
 	List []TableExpr
@@ -231,7 +228,7 @@ type ParenTable struct {
 type TableFunc struct {
 	Span
 	Name  string // upper case
-	Args  []Expr // those that parse as expressions before the first keyword of the function's own
+	Args  []Expr // the expressions before the first function-specific keyword
 	Alias Ident
 }
 
@@ -259,7 +256,7 @@ type Literal struct {
 	Span
 	Kind       LitKind
 	Introducer string // character set of _utf8mb4'x' or N'x', without the underscore
-	Slot       int    // index among the slots that Fingerprint returns for the same text; -1 if it is not one (NULL, TRUE, FALSE)
+	Slot       int    // index into Fingerprint's slots; -1 for NULL, TRUE and FALSE
 }
 
 // Param is a ? of a prepared statement.
@@ -325,8 +322,7 @@ type Between struct {
 	Not             bool
 }
 
-// FuncCall is name(args). Keyword-style arguments (CAST AS, EXTRACT FROM, TRIM, GROUP_CONCAT's tail, CONVERT USING, ...)
-// that have no expression of their own stay in the span only.
+// FuncCall is name(args). Keyword arguments that are not expressions (CAST AS, EXTRACT FROM, TRIM, GROUP_CONCAT SEPARATOR, CONVERT USING, ...) are covered by the span but have no node.
 type FuncCall struct {
 	Span
 	Schema      Ident
@@ -359,7 +355,7 @@ type CaseExpr struct {
 // When is one branch of a CASE.
 type When struct{ Cond, Result Expr }
 
-// Subquery is a query used as an expression; Kind says how.
+// Subquery is a query used as an expression.
 type Subquery struct {
 	Span
 	Kind  string // "" scalar, "EXISTS", "ANY", "ALL"
@@ -405,8 +401,7 @@ type Match struct {
 	Against Expr
 }
 
-// RawExpr is a piece that the parser understood only as balanced text. Exprs are the column references,
-// subqueries and literals that it could still see inside.
+// RawExpr is text that the parser recognized only as balanced tokens. Exprs contains the column references, subqueries and literals found inside it.
 type RawExpr struct {
 	Span
 	Exprs []Expr
@@ -423,10 +418,10 @@ type InsertStmt struct {
 	Table         TableName
 	Partition     Span
 	Columns       []Ident
-	ColumnsSpan   Span         // with the parentheses; empty when absent (then it is the place to insert one)
+	ColumnsSpan   Span         // with the parentheses; if absent, empty and at the insertion point
 	Rows          []Row        // VALUES form
 	RowsSpan      Span         // from the first ( to the last )
-	Bulk          []Span       // of a large VALUES form of plain literals alone: all rows in batches, for Rows; Rows holds only the first row then
+	Bulk          []Span       // batches of a large literal-only VALUES list (see func Rows); Rows then has only the first row
 	Set           []Assignment // INSERT ... SET form
 	Query         Query        // INSERT ... SELECT form
 	RowAlias      Ident
@@ -527,20 +522,19 @@ type SetItem struct {
 	Value Expr // DEFAULT is *Default, a bare word (utf8mb4, ON) a *ColumnRef
 }
 
-// UseStmt is USE db. The name may carry :shard and @type, as Pelorus understands them.
+// UseStmt is USE db. The name may include the Pelorus suffixes :shard and @type.
 type UseStmt struct {
 	Span
 	DB string
 }
 
-// ShowStmt is SHOW. What is the upper-case words up to the first name or clause, such as "TABLES", "FULL COLUMNS",
-// "CREATE TABLE", "VARIABLES", "WARNINGS", "COUNT(*) WARNINGS", "INDEX", "TABLE STATUS", "VSCHEMA TABLES", "PELORUS ...".
+// ShowStmt is a SHOW statement. The What field contains the upper-case keywords before the first name or clause, such as "TABLES", "FULL COLUMNS", "CREATE TABLE", "VARIABLES", "WARNINGS", "COUNT(*) WARNINGS", "INDEX", "TABLE STATUS", "VSCHEMA TABLES" or "PELORUS ...".
 type ShowStmt struct {
 	Span
 	What    string
 	Full    bool
 	Scope   string    // "GLOBAL", "SESSION" or ""
-	Table   TableName // for those that name one
+	Table   TableName // if the statement names a table
 	DB      Ident     // FROM db / IN db
 	Like    string
 	HasLike bool
@@ -552,7 +546,7 @@ type ShowStmt struct {
 type TxnStmt struct {
 	Span
 	Kind      string // "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "ROLLBACK TO", "RELEASE"
-	Name      Ident  // of the savepoint
+	Name      Ident  // savepoint name
 	ReadOnly  bool
 	ReadWrite bool
 	Snapshot  bool // WITH CONSISTENT SNAPSHOT
@@ -588,7 +582,7 @@ type LockTablesStmt struct {
 	Tables []TableName
 }
 
-// DDLStmt is CREATE, ALTER, DROP, RENAME, TRUNCATE and table maintenance of anything.
+// DDLStmt is CREATE, ALTER, DROP, RENAME or TRUNCATE of any object, or a table maintenance statement.
 type DDLStmt struct {
 	Span
 	Verb        string // "CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "CHECKSUM"
@@ -601,7 +595,7 @@ type DDLStmt struct {
 	Tables      []TableName // tables, views, sequences, or the database (in Name), named as targets; old and new names for renames
 	Like        TableName   // CREATE TABLE .. LIKE
 	Query       Query       // CREATE TABLE .. SELECT, CREATE VIEW .. AS
-	Columns     []ColumnDef // CREATE TABLE, as far as they were understood
+	Columns     []ColumnDef // CREATE TABLE; partially parsed
 	Create      *TableOptions
 }
 
@@ -614,7 +608,7 @@ type ColumnDef struct {
 	Primary bool
 }
 
-// TableOptions is what routing needs of a CREATE TABLE's tail.
+// TableOptions contains the table-level properties of CREATE TABLE that routing needs.
 type TableOptions struct{ PrimaryKey []string }
 
 // PrepareStmt is the SQL-level PREPARE name FROM text.
@@ -631,7 +625,7 @@ type ExecuteStmt struct {
 	Span
 	Name      Ident
 	Vars      []string // names of the user variables of USING
-	Using     []Expr   // all values of USING, which MariaDB allows to be any
+	Using     []Expr   // all USING values; MariaDB allows any expression
 	Immediate Expr     // MariaDB EXECUTE IMMEDIATE
 }
 
@@ -659,7 +653,7 @@ type VSchemaStmt struct {
 	Span
 }
 
-// OtherStmt is any other statement, known by its first words and by the table names that were seen in it.
+// OtherStmt is any other statement. Only its leading keywords and recognizable table names are recorded.
 type OtherStmt struct {
 	Span
 	Words  []string // the first words, upper case, at most three

@@ -1,17 +1,13 @@
 package parse
 
 const (
-	// bulkFrom is the length of an INSERT from which its rows are not all kept as a tree: that takes twenty times the
-	// memory of their text, here 5 MB.
-	bulkFrom = 256 << 10
-	// bulkBatch is the least length of a batch of rows. Of 128 KiB a server makes several thousand rows in one statement,
-	// which is where sending more at once stops being faster.
-	bulkBatch = 128 << 10
+	// minBulkInsertSize is the statement size at which the parser stops building a tree for every row of an INSERT. The tree needs about twenty times the memory of the text, or 5 MB at this size.
+	minBulkInsertSize = 256 << 10
+	// minBulkBatchSize is the minimum size of a batch of rows. 128 KiB holds several thousand rows, and larger statements are no faster on the server.
+	minBulkBatchSize = 128 << 10
 )
 
-// bulkRows passes over the rows of a large INSERT ... VALUES. The lexer stands behind VALUES; it is moved behind the
-// last row if there are at least two batches and all values are plain literals, and not at all otherwise. The tokens of
-// the first row are kept, so that the statement has the form of its kind.
+// bulkRows skips the rows of a large INSERT ... VALUES and records their batches. The lexer must be positioned after VALUES. It advances past the last row only if there are at least two batches and all values are plain literals. The tokens of the first row are kept so that the statement still parses as an INSERT.
 func (p *parser) bulkRows(l *lexer) {
 	m, kept := *l, len(p.toks)
 	var batches []Span
@@ -23,7 +19,7 @@ func (p *parser) bulkRows(l *lexer) {
 		}
 		if start < 0 {
 			start = from
-		} else if end-start >= bulkBatch {
+		} else if end-start >= minBulkBatchSize {
 			batches = append(batches, Span{start, end})
 			start = from
 		}
@@ -50,7 +46,7 @@ func (p *parser) bulkRows(l *lexer) {
 	p.toks = p.toks[:kept]
 }
 
-// plainRow reads one row and returns where it begins. ok is false if it is not made of plain literals.
+// plainRow reads one row and returns its start offset. ok is false unless all its values are plain literals.
 func (p *parser) plainRow(l *lexer, keep bool) (from int, ok bool) {
 	from = -1
 	open := len(p.toks)
@@ -98,7 +94,7 @@ func (p *parser) plainRow(l *lexer, keep bool) (from int, ok bool) {
 	}
 }
 
-// plainValue says whether a token is a value that means the same wherever it stands.
+// plainValue reports whether t is a context-independent value.
 func plainValue(t *token) bool {
 	switch t.kind {
 	case kindString, kindInt, kindDecimal, kindFloat, kindHex, kindBit:
@@ -109,10 +105,10 @@ func plainValue(t *token) bool {
 	return false
 }
 
-// Rows parses a batch of an InsertStmt's Bulk. The spans in the rows are places in src.
+// Rows parses one batch from InsertStmt.Bulk. The spans in the result are offsets into src.
 func Rows(src []byte, batch Span, mode Mode) ([]Row, error) {
 	p := &parser{src: src[:batch.End], mode: mode}
-	if !p.tokenise(batch.Start) {
+	if !p.tokenize(batch.Start) {
 		return nil, p.err
 	}
 	rows := p.rows()

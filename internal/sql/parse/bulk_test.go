@@ -8,12 +8,11 @@ import (
 	"testing"
 )
 
-// TestBulkRows holds the batches of a large INSERT against the tree of the same statement with a row in front that
-// keeps it from being taken apart.
+// TestBulkRows compares the batches of a large INSERT with the tree that results when bulk parsing is disabled.
 func TestBulkRows(t *testing.T) {
 	rows := func(row string) string {
 		var b strings.Builder
-		for n := 0; b.Len() < bulkFrom+2*bulkBatch; n++ {
+		for n := 0; b.Len() < minBulkInsertSize+2*minBulkBatchSize; n++ {
 			fmt.Fprintf(&b, "%s(%d, %s)", map[bool]string{true: ",\n "}[n > 0], n, row)
 		}
 		return b.String()
@@ -41,15 +40,15 @@ func TestBulkRows(t *testing.T) {
 			x, ok := stmt.(*InsertStmt)
 			if !c.bulk {
 				if ok && x.Bulk != nil {
-					t.Errorf("taken apart into %d batches", len(x.Bulk))
+					t.Errorf("split into %d batches", len(x.Bulk))
 				}
 				return
 			}
 			if err != nil || !ok || len(x.Bulk) < 2 {
-				t.Fatalf("%T, %v: not taken apart", stmt, err)
+				t.Fatalf("%T, %v: not split into batches", stmt, err)
 			}
-			p := &parser{src: src} // one that may not
-			if !p.tokenise(0) {
+			p := &parser{src: src} // bulk parsing disabled
+			if !p.tokenize(0) {
 				t.Fatal(p.err)
 			}
 			whole := p.statement().(*InsertStmt)
@@ -76,7 +75,7 @@ func TestBulkRows(t *testing.T) {
 	}
 }
 
-// texts are a row's values with their types.
+// texts formats a row's values with their types.
 func texts(src []byte, r Row) string {
 	var b strings.Builder
 	for _, v := range r.Values {
@@ -85,8 +84,8 @@ func texts(src []byte, r Row) string {
 	return b.String()
 }
 
-// TestLargeStatementsAreSmall: the memory for a statement follows its tokens, not its length.
-func TestLargeStatementsAreSmall(t *testing.T) {
+// TestLargeStatementsUseLittleMemory checks that memory use depends on the number of tokens, not on the statement length.
+func TestLargeStatementsUseLittleMemory(t *testing.T) {
 	literal := []byte("INSERT INTO t (a) VALUES ('" + strings.Repeat("x", 8<<20) + "')")
 	many := []byte("INSERT INTO t (a, b) VALUES (1, 'y')" + strings.Repeat(", (1, 'y')", 500_000))
 	for name, src := range map[string][]byte{"one literal": literal, "many rows": many} {
@@ -100,20 +99,20 @@ func TestLargeStatementsAreSmall(t *testing.T) {
 	}
 }
 
-func TestWeight(t *testing.T) {
+func TestEstimateMemory(t *testing.T) {
 	many := strings.Repeat(", (1, 'y')", 100_000)
 	for _, c := range []struct {
-		name, src   string
-		least, most int
+		name, src        string
+		wantMin, wantMax int
 	}{
-		{"short", "SELECT a FROM t WHERE b = 1", 8 * treeBytes, 10 * treeBytes},
-		{"one literal", "SELECT '" + strings.Repeat("x", 1<<20) + "'", treeBytes, 5 * treeBytes},
-		{"many rows", "INSERT INTO t VALUES (1, 'y')" + many, treeBytes, 20 * treeBytes},
-		{"rows that are not plain", "INSERT INTO t VALUES (1 + 1, 'y')" + many, 500_000 * treeBytes, 700_000 * treeBytes},
-		{"a list", "SELECT 1 FROM t WHERE a IN (1" + strings.Repeat(",1", 200_000) + ")", 400_000 * treeBytes, 401_000 * treeBytes},
+		{"short", "SELECT a FROM t WHERE b = 1", 8 * bytesPerToken, 10 * bytesPerToken},
+		{"one literal", "SELECT '" + strings.Repeat("x", 1<<20) + "'", bytesPerToken, 5 * bytesPerToken},
+		{"many rows", "INSERT INTO t VALUES (1, 'y')" + many, bytesPerToken, 20 * bytesPerToken},
+		{"rows that are not plain", "INSERT INTO t VALUES (1 + 1, 'y')" + many, 500_000 * bytesPerToken, 700_000 * bytesPerToken},
+		{"a list", "SELECT 1 FROM t WHERE a IN (1" + strings.Repeat(",1", 200_000) + ")", 400_000 * bytesPerToken, 401_000 * bytesPerToken},
 	} {
-		if got := Weight([]byte(c.src), Mode{}); got < c.least || got > c.most {
-			t.Errorf("%s: %d bytes, want %d to %d", c.name, got, c.least, c.most)
+		if got := EstimateMemory([]byte(c.src), Mode{}); got < c.wantMin || got > c.wantMax {
+			t.Errorf("%s: %d bytes, want %d to %d", c.name, got, c.wantMin, c.wantMax)
 		}
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the trees that the parser makes into the corpus")
+var rewrite = flag.Bool("rewrite", false, "update the corpus with the parser's current output")
 
-// The modes of the corpus: statements under testdata/both belong to each.
+// The parser modes for the corpus. Statements in testdata/both apply to both.
 var (
 	modeMySQL   = Mode{Version: 90704}
 	modeMariaDB = Mode{MariaDB: true, Version: 101119}
@@ -166,7 +166,7 @@ func checkTree(t *testing.T, src []byte, mode Mode, n Node) {
 	visit(n)
 }
 
-// checkSpans checks every Span in the tree, also of the parts that Walk does not visit.
+// checkSpans checks every Span in the tree, including those that Walk does not visit.
 func checkSpans(t *testing.T, src []byte, v reflect.Value, outer Span) {
 	t.Helper()
 	switch v.Kind() {

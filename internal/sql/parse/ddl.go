@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// ddl parses statements that define or maintain something; nil if t does not begin one.
+// ddl parses a DDL or table maintenance statement. It returns nil if t does not start one.
 func (p *parser) ddl(t *token) Statement {
 	start := int(t.start)
 	d := &DDLStmt{Verb: t.word}
@@ -53,12 +53,12 @@ func (p *parser) ddl(t *token) Statement {
 	return d
 }
 
-// compound says whether statements may stand in the definition.
+// compound reports whether the definition can contain nested statements.
 func (p *parser) compound(d *DDLStmt) bool {
 	return isOneOf(d.Object, "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE", "LIBRARY") && d.Verb != "DROP"
 }
 
-// skipBody skips to the end of the text, but for a semicolon there.
+// skipBody skips to the end of the text, stopping before a trailing semicolon.
 func (p *parser) skipBody() {
 	if p.err != nil {
 		return
@@ -69,7 +69,7 @@ func (p *parser) skipBody() {
 	}
 }
 
-// object takes the words up to the kind of object, and then goes on as that kind demands.
+// object consumes the keywords through the object type and then parses the rest according to that type.
 func (p *parser) object(d *DDLStmt) {
 	for d.Object == "" {
 		t := p.tok()
@@ -108,7 +108,7 @@ func (p *parser) object(d *DDLStmt) {
 	p.named(d)
 }
 
-// named parses what follows the kind of object.
+// named parses the text after the object type.
 func (p *parser) named(d *DDLStmt) {
 	d.IfExists, d.IfNotExists = p.ifExists()
 	switch d.Object {
@@ -146,7 +146,7 @@ func (p *parser) named(d *DDLStmt) {
 	}
 }
 
-// tableObject parses CREATE, ALTER and DROP TABLE after the words before the name.
+// tableObject parses CREATE, ALTER or DROP TABLE, starting at the table name.
 func (p *parser) tableObject(d *DDLStmt) {
 	switch d.Verb {
 	case "RENAME":
@@ -176,7 +176,7 @@ func (p *parser) renames(d *DDLStmt) {
 	}
 }
 
-// alterTable looks through the actions for other tables.
+// alterTable scans the ALTER TABLE options for references to other tables.
 func (p *parser) alterTable(d *DDLStmt) {
 	for p.err == nil && !p.atEnd() && !p.is(";") {
 		switch {
@@ -191,7 +191,7 @@ func (p *parser) alterTable(d *DDLStmt) {
 		case p.is("WITH") && p.isAhead(1, "TABLE"):
 			p.i += 2
 			d.Tables = append(d.Tables, p.tableName())
-		case p.is("."): // after it a word is a name
+		case p.is("."): // a keyword after a dot is an identifier
 			p.next()
 			p.next()
 		default:
@@ -319,7 +319,7 @@ func (p *parser) columnDef() ColumnDef {
 	return c
 }
 
-// view parses CREATE, ALTER and DROP VIEW after the words before the name.
+// view parses CREATE, ALTER or DROP VIEW, starting at the view name.
 func (p *parser) view(d *DDLStmt) {
 	if d.Verb == "DROP" {
 		d.Tables = p.tableNames()
@@ -333,11 +333,11 @@ func (p *parser) view(d *DDLStmt) {
 	d.Query = p.query()
 }
 
-// otherVerbList begins the statements that are known by their words alone.
+// otherVerbList lists the leading keywords of statements that are parsed as OtherStmt.
 var otherVerbList = strings.Fields("HANDLER XA FLUSH GRANT REVOKE RESET PURGE CHANGE STOP START BINLOG CACHE CLONE HELP INSTALL UNINSTALL SIGNAL " +
 	"RESIGNAL GET IMPORT SHUTDOWN RESTART BACKUP LOAD LOCK UNLOCK BEGIN IF WHILE LOOP CASE REPEAT FOR DECLARE OPEN CLOSE FETCH RETURN LEAVE ITERATE")
 
-// other keeps any other statement as its words and the tables that can be recognised.
+// other parses an OtherStmt, recording its leading keywords and recognizable table names.
 func (p *parser) other() Statement {
 	start := p.start()
 	s := &OtherStmt{}

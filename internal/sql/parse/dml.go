@@ -1,6 +1,6 @@
 package parse
 
-// options takes keywords of a statement.
+// options consumes any of the given statement modifiers.
 func (p *parser) options(words ...string) []SelectOption {
 	var list []SelectOption
 	for p.oneOf(words...) {
@@ -47,7 +47,7 @@ func (p *parser) insert() Statement {
 	return s
 }
 
-// columnNames takes (a, t.b, ..), which may be empty.
+// columnNames parses a possibly empty list (a, t.b, ..).
 func (p *parser) columnNames() []Ident {
 	p.expect("(")
 	var list []Ident
@@ -60,7 +60,7 @@ func (p *parser) columnNames() []Ident {
 	return list
 }
 
-// insertSource parses what is inserted.
+// insertSource parses the VALUES list, SET clause or query of an INSERT.
 func (p *parser) insertSource(s *InsertStmt) {
 	switch {
 	case p.is("VALUES"), p.is("VALUE"):
@@ -143,7 +143,7 @@ func (p *parser) assignments() []Assignment {
 	}
 }
 
-// update parses UPDATE, whose WITH has been taken.
+// update parses UPDATE. The caller has already consumed any WITH clause.
 func (p *parser) update(with *With, start int) Statement {
 	p.expect("UPDATE")
 	s := &UpdateStmt{With: with, Options: p.options("LOW_PRIORITY", "IGNORE")}
@@ -163,7 +163,7 @@ func (p *parser) update(with *With, start int) Statement {
 	return s
 }
 
-// delete parses DELETE, whose WITH has been taken.
+// delete parses DELETE. The caller has already consumed any WITH clause.
 func (p *parser) delete(with *With, start int) Statement {
 	p.expect("DELETE")
 	s := &DeleteStmt{With: with, Options: p.options("LOW_PRIORITY", "QUICK", "IGNORE")}
@@ -272,7 +272,7 @@ func (p *parser) load() Statement {
 	return s
 }
 
-// loadBulk keeps the forms that load from elsewhere than a file as another statement.
+// loadBulk parses the LOAD DATA forms without INFILE as an OtherStmt.
 func (p *parser) loadBulk(start int) Statement {
 	s := &OtherStmt{Words: []string{"LOAD", "DATA"}}
 	p.skipUntil("INTO")
@@ -340,7 +340,7 @@ func (p *parser) loadColumns(s *LoadDataStmt) {
 	}
 }
 
-// stringValue takes a string, or a hexadecimal or binary literal in its place, which is returned as its bytes.
+// stringValue consumes a string, hexadecimal or bit literal and returns its bytes.
 func (p *parser) stringValue() string {
 	t := p.tok()
 	switch t.kind {
@@ -372,13 +372,13 @@ func bitsValue(text []byte) string {
 		if c|0x20 >= 'a' {
 			v = c | 0x20 - 'a' + 10
 		}
-		low := (len(digits) - 1 - i) * width // place of the digit's lowest bit, from the end
+		low := (len(digits) - 1 - i) * width // position of the digit's lowest bit, from the end
 		out[len(out)-1-low/8] |= v << (low % 8)
 	}
 	return string(out)
 }
 
-// wordOrString takes a word in or without quotes, as character sets are written.
+// wordOrString consumes a quoted or unquoted word, such as a character set name.
 func (p *parser) wordOrString() string {
 	t := p.tok()
 	switch t.kind {
@@ -393,7 +393,7 @@ func (p *parser) wordOrString() string {
 	return ""
 }
 
-// integer takes a plain number.
+// integer consumes an unsigned integer literal.
 func (p *parser) integer() uint64 {
 	t := p.tok()
 	if t.kind != kindInt {

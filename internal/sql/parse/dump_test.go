@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// dump prints a tree on one line: types and fields that are not empty, names and literals as their text.
+// dump formats a tree on one line. It prints node types and non-empty fields, and shows identifiers and literals as text.
 func dump(src []byte, n any) string {
 	var b strings.Builder
 	d := dumper{src: src, out: &b}

@@ -2,9 +2,7 @@ package parse
 
 import "slices"
 
-// Edits collects changes to the bytes of one statement. The zero value is empty and ready. Edits at one place keep the
-// order in which they were made, insertions before a replacement that starts there. An edit that lies inside a
-// replaced span, or begins inside it, is dropped: the outer one wins.
+// Edits collects changes to the text of one statement. The zero value is ready to use. Edits at the same offset are applied in the order they were added, except that insertions precede a replacement. An edit that starts inside a replaced span is dropped.
 type Edits struct{ list []edit }
 
 // edit replaces a span by parts.
@@ -13,7 +11,7 @@ type edit struct {
 	parts []part
 }
 
-// part is a text, or the source's bytes of a span.
+// part is either new text or a span copied from the source.
 type part struct {
 	text string
 	copy Span
@@ -27,13 +25,12 @@ func (e *Edits) Replace(span Span, text string) {
 // Insert puts text before the byte at pos.
 func (e *Edits) Insert(pos int, text string) { e.Replace(Span{pos, pos}, text) }
 
-// Copy puts before, the source's own bytes of span and after, before the byte at pos. The slots in the span are
-// carried along, so that a Template repeats them there.
+// Copy inserts a copy of span at pos, surrounded by the strings before and after. Slots within the span are copied too, so a template repeats them.
 func (e *Edits) Copy(pos int, before string, span Span, after string) {
 	e.list = append(e.list, edit{Span{pos, pos}, []part{{text: before}, {copy: span}, {text: after}}})
 }
 
-// Empty says whether there is nothing to change.
+// Empty reports whether there are no edits.
 func (e *Edits) Empty() bool { return len(e.list) == 0 }
 
 // Apply appends the changed text of src to dst.

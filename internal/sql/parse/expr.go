@@ -1,6 +1,6 @@
 package parse
 
-// Binding powers, from the loosest to the tightest, as the grammars of both families have them.
+// Operator binding powers from loosest to tightest, as in the MySQL and MariaDB grammars.
 const (
 	bpOr = iota + 1
 	bpXor
@@ -29,8 +29,8 @@ func (p *parser) exprs() []Expr {
 	return list
 }
 
-// expr parses an expression of operators that bind at least as tightly as least.
-func (p *parser) expr(least int) Expr {
+// expr parses an expression whose operators have a binding power of at least minPower.
+func (p *parser) expr(minPower int) Expr {
 	if !p.enter() {
 		p.leave()
 		return &RawExpr{}
@@ -38,7 +38,7 @@ func (p *parser) expr(least int) Expr {
 	outer, n := p.height, 0
 	p.height = 0
 	left := p.prefix()
-	for e := p.infix(left, least); e != nil; e = p.infix(left, least) {
+	for e := p.infix(left, minPower); e != nil; e = p.infix(left, minPower) {
 		left = e
 		n++
 	}
@@ -47,8 +47,8 @@ func (p *parser) expr(least int) Expr {
 	return left
 }
 
-// infix parses what follows left, if it binds tightly enough; nil if nothing does.
-func (p *parser) infix(left Expr, least int) Expr {
+// infix parses the operator and operand after left. It returns nil if no operator binds tightly enough.
+func (p *parser) infix(left Expr, minPower int) Expr {
 	t := p.tok()
 	if t.word == "" {
 		return nil
@@ -88,9 +88,9 @@ func (p *parser) infix(left Expr, least int) Expr {
 	case "->", "->>":
 		bp = bpArrow
 	default:
-		return p.wordInfix(left, least, t.word)
+		return p.wordInfix(left, minPower, t.word)
 	}
-	if bp < least {
+	if bp < minPower {
 		return nil
 	}
 	p.next()
@@ -127,11 +127,11 @@ func (p *parser) subquery(kind string) *Subquery {
 }
 
 // wordInfix is infix for operators that are not followed by a plain operand.
-func (p *parser) wordInfix(left Expr, least int, word string) Expr {
+func (p *parser) wordInfix(left Expr, minPower int, word string) Expr {
 	start := left.Range().Start
 	switch word {
 	case "IS":
-		if bpCompare < least {
+		if bpCompare < minPower {
 			return nil
 		}
 		p.next()
@@ -147,7 +147,7 @@ func (p *parser) wordInfix(left Expr, least int, word string) Expr {
 		e.Span = p.from(start)
 		return e
 	case "COLLATE":
-		if bpCollate < least {
+		if bpCollate < minPower {
 			return nil
 		}
 		p.next()
@@ -160,7 +160,7 @@ func (p *parser) wordInfix(left Expr, least int, word string) Expr {
 		e.Span = p.from(start)
 		return e
 	}
-	if bpPredicate < least {
+	if bpPredicate < minPower {
 		return nil
 	}
 	return p.predicate(left, start)
@@ -234,7 +234,7 @@ func (p *parser) in(left Expr, not bool, start int) Expr {
 	return e
 }
 
-// prefix parses an operand with the operators before it.
+// prefix parses an operand and its prefix operators.
 func (p *parser) prefix() Expr {
 	t := p.tok()
 	start := int(t.start)
@@ -261,7 +261,7 @@ func (p *parser) prefix() Expr {
 
 var literalKinds = [...]LitKind{kindInt: LitInt, kindDecimal: LitDecimal, kindFloat: LitFloat, kindHex: LitHex, kindBit: LitBit, kindString: LitString}
 
-// literal takes a constant token.
+// literal consumes a literal token.
 func (p *parser) literal(start int, introducer string) *Literal {
 	t := p.next()
 	l := p.newLiteral()
@@ -269,7 +269,7 @@ func (p *parser) literal(start int, introducer string) *Literal {
 	return l
 }
 
-// newLiteral takes a literal from a block, of which big inserts need thousands.
+// newLiteral allocates a Literal from a slab, because a large INSERT needs thousands of them.
 func (p *parser) newLiteral() *Literal {
 	if len(p.lits) == cap(p.lits) {
 		p.lits = make([]Literal, 0, min(max(8, 2*cap(p.lits)), 512))
@@ -315,7 +315,7 @@ func (p *parser) systemVariable() *Variable {
 	return v
 }
 
-// variableName takes name[.part] of a system variable, in lower case.
+// variableName parses a system variable's name[.part] and returns it in lower case.
 func (p *parser) variableName() string {
 	n := p.identAfterDot().Name
 	if p.accept(".") {
@@ -420,11 +420,11 @@ func (p *parser) wordPrefix(t *token, start int) Expr {
 		return p.constant(LitFalse)
 	case "NOT":
 		p.next()
-		least := bpNot
+		minPower := bpNot
 		if p.mode.HighNotPrecedence {
-			least = bpUnary
+			minPower = bpUnary
 		}
-		u := &Unary{Op: "NOT", Expr: p.expr(least)}
+		u := &Unary{Op: "NOT", Expr: p.expr(minPower)}
 		u.Span = p.from(start)
 		return u
 	case "BINARY":
@@ -452,7 +452,7 @@ func (p *parser) wordPrefix(t *token, start int) Expr {
 	return p.plainWord(t, start)
 }
 
-// wordValue parses what only some words begin that may also be names; nil if t is such a name here.
+// wordValue parses operands that start with a keyword that can also be an identifier. It returns nil if t is an identifier here.
 func (p *parser) wordValue(t *token, start int) Expr {
 	switch t.word {
 	case "DEFAULT":
@@ -482,7 +482,7 @@ func (p *parser) wordValue(t *token, start int) Expr {
 			p.next()
 			return &FuncCall{Name: t.word, NameSpan: p.from(start), Span: p.from(start)}
 		}
-	case "IGNORE": // MariaDB: as DEFAULT, for values that are not to be set
+	case "IGNORE": // MariaDB: like DEFAULT, but leaves the value unset
 		if isOneOf(p.ahead(1).word, ",", ")") || p.ahead(1).kind == kindEOF {
 			p.next()
 			return &RawExpr{Span: p.from(start)}
@@ -493,7 +493,7 @@ func (p *parser) wordValue(t *token, start int) Expr {
 	return nil
 }
 
-// qualified takes a name with qualifiers and returns its last part.
+// qualified parses a qualified name and returns its last component.
 func (p *parser) qualified() Ident {
 	id := p.ident()
 	for p.accept(".") {
@@ -529,7 +529,7 @@ func (p *parser) plainWord(t *token, start int) Expr {
 	return p.column(start)
 }
 
-// isCharset knows the character sets of both families: _name before a string introduces only those.
+// isCharset reports whether name is a MySQL or MariaDB character set. Only then is _name before a string an introducer.
 func isCharset(name []byte) bool {
 	switch lower(string(name)) {
 	case "utf8", "utf8mb3", "utf8mb4", "binary", "latin1", "ascii", "ucs2", "utf16", "utf16le", "utf32", "big5", "dec8", "cp850", "hp8",
@@ -540,8 +540,7 @@ func isCharset(name []byte) bool {
 	return false
 }
 
-// nextValue parses NEXT VALUE FOR s, PREVIOUS VALUE FOR s, and NEXT [n] VALUE[S] of a sequence in a FROM clause, which
-// is the function "NEXT VALUES" with the argument n, if given; nil for anything else.
+// nextValue parses NEXT VALUE FOR s, PREVIOUS VALUE FOR s, and NEXT [n] VALUE[S] for a sequence in the FROM clause. The last form becomes a call to "NEXT VALUES" with the optional argument n. It returns nil for anything else.
 func (p *parser) nextValue(start int) Expr {
 	word := p.tok().word
 	f := &FuncCall{Name: word + " VALUE FOR", ReservedArg: true}
@@ -605,7 +604,7 @@ func (p *parser) interval(start int) Expr {
 	return i
 }
 
-// commaIn says whether the parentheses at token i hold a comma of their own.
+// commaIn reports whether the parentheses at token i contain a top-level comma.
 func (p *parser) commaIn(i int) bool {
 	end := int(p.toks[i].aux)
 	for j := i + 1; j < end; j++ {

@@ -6,25 +6,22 @@ import (
 	"math/bits"
 )
 
-// maxSlots bounds the slots of one fingerprint: a plan that is worth caching has far fewer, and Slot is 12 bytes.
+// maxSlots limits the number of slots in a fingerprint. Each Slot uses 12 bytes, and statements worth caching have far fewer.
 const maxSlots = 4096
 
-// Fingerprint appends the slots of src to slots and returns the hash of all other bytes, blanks and case included. It
-// allocates only when slots has too little room. It is false when the text has no tokens (a string that never ends, a
-// zero byte), has more than 4096 slots, or is longer than 2 GB; then the shape means nothing.
+// Fingerprint appends the slots of src to slots and returns a digest of all other bytes. The digest is sensitive to whitespace and case. Fingerprint allocates only if slots lacks capacity. It returns false, and no valid digest, if src cannot be tokenized (an unterminated string, a NUL byte), has more than 4096 slots, or exceeds 2 GB.
 //
-// The sign of a number is part of the shape, as are introducers (_utf8mb4, N), hints, and comments with a version;
-// a comment that the server would not execute is hashed as it stands.
-func Fingerprint(src []byte, mode Mode, slots []Slot) (Shape, []Slot, bool) {
+// The digest covers numeric signs, introducers (_utf8mb4, N), optimizer hints and versioned comments. A versioned comment that the server would not execute is hashed verbatim.
+func Fingerprint(src []byte, mode Mode, slots []Slot) (Digest, []Slot, bool) {
 	if len(src) > math.MaxInt32 {
-		return Shape{}, slots, false
+		return Digest{}, slots, false
 	}
 	f := fingerprinter{src: src, slots: slots, first: len(slots), a: seedA, b: seedB}
 	if !f.scan(&mode) {
-		return Shape{}, f.slots, false
+		return Digest{}, f.slots, false
 	}
 	f.hash(f.done, len(src), markEnd)
-	return f.shape(), f.slots, true
+	return f.digest(), f.slots, true
 }
 
 // Seeds and multipliers of the two lanes: odd, with about half of their bits set, otherwise arbitrary.
@@ -34,15 +31,15 @@ const (
 	mulA  = 0xa24baed4963ee407
 	mulB  = 0x9fb21c651e98df25
 
-	markLine = uint64(SlotComment) + 1 // a comment to the end of a line is another shape than a block
+	markLine = uint64(SlotComment) + 1 // line comments and block comments hash differently
 	markEnd  = markLine + 1
 )
 
 type fingerprinter struct {
 	src   []byte
 	slots []Slot
-	first int // slots that were there before
-	done  int // bytes before it are hashed or belong to slots
+	first int // initial length of slots
+	done  int // offset of the first unprocessed byte
 	a, b  uint64
 }
 
@@ -53,7 +50,7 @@ func (f *fingerprinter) word(w uint64) {
 	f.b = hi ^ lo
 }
 
-// hash takes in src[from:to] and what follows it. The length and the mark make the sequence of pieces unambiguous.
+// hash adds src[from:to] to the hash. mark identifies the slot that follows. Hashing the length and the mark keeps the sequence of pieces unambiguous.
 func (f *fingerprinter) hash(from, to int, mark uint64) {
 	p := f.src[from:to]
 	n := len(p)
@@ -62,7 +59,7 @@ func (f *fingerprinter) hash(from, to int, mark uint64) {
 		f.word(binary.LittleEndian.Uint64(p))
 	}
 	switch {
-	case n >= 8: // the last eight bytes, some of them for the second time
+	case n >= 8: // the last eight bytes, possibly overlapping the previous word
 		f.word(binary.LittleEndian.Uint64(f.src[to-8 : to]))
 	case n >= 4:
 		f.word(uint64(binary.LittleEndian.Uint32(p))<<32 | uint64(binary.LittleEndian.Uint32(p[n-4:])))
@@ -71,13 +68,13 @@ func (f *fingerprinter) hash(from, to int, mark uint64) {
 	}
 }
 
-func (f *fingerprinter) shape() Shape {
+func (f *fingerprinter) digest() Digest {
 	a, b := f.a, f.b
 	hi, lo := bits.Mul64(a^seedB, b^mulA)
-	return Shape{Hi: hi ^ lo ^ a, Lo: b ^ bits.RotateLeft64(a*mulB, 31)}
+	return Digest{Hi: hi ^ lo ^ a, Lo: b ^ bits.RotateLeft64(a*mulB, 31)}
 }
 
-// add closes the piece before a slot.
+// add hashes the text before a slot and records the slot.
 func (f *fingerprinter) add(start, end int, kind SlotKind, mark uint64, escaped bool) bool {
 	f.hash(f.done, start, mark)
 	f.done = end
@@ -91,7 +88,7 @@ func (f *fingerprinter) add(start, end int, kind SlotKind, mark uint64, escaped 
 // scan finds the slots. It must agree with lexer.next about them; a fuzz test compares the two.
 func (f *fingerprinter) scan(m *Mode) bool {
 	src := f.src
-	code := false // inside an executed comment
+	code := false // inside an executable comment
 	for i := 0; i < len(src); {
 		switch c := src[i]; class[c] {
 		case classIdent:
@@ -155,7 +152,7 @@ func (f *fingerprinter) scan(m *Mode) bool {
 			}
 			i = end
 		default:
-			if i = f.rare(i, m, &code); i < 0 {
+			if i = f.scanRareToken(i, m, &code); i < 0 {
 				return false
 			}
 		}
@@ -163,8 +160,8 @@ func (f *fingerprinter) scan(m *Mode) bool {
 	return !code
 }
 
-// rare is scan for the tokens that few statements have. It returns the end of the token, -1 if there is none.
-func (f *fingerprinter) rare(i int, m *Mode, code *bool) int {
+// scanRareToken handles uncommon tokens for scan. It returns the end of the token, or -1 if the token is invalid.
+func (f *fingerprinter) scanRareToken(i int, m *Mode, code *bool) int {
 	src := f.src
 	switch class[src[i]] {
 	case classParam:
@@ -192,7 +189,7 @@ func (f *fingerprinter) rare(i int, m *Mode, code *bool) int {
 	switch what {
 	case commentNone:
 		return i + 1
-	case commentBroken:
+	case commentUnterminated:
 		return -1
 	case commentCode:
 		*code = true

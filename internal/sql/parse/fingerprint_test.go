@@ -37,10 +37,10 @@ func TestFingerprintSlots(t *testing.T) {
 		{name: "comments", src: "select 1 -- x 2\n, 2 # 3\n/* 4 */--5", slots: "1|-- x 2|2|# 3|/* 4 */|5"},
 		{name: "hints are code", src: "select /*+ MAX_EXECUTION_TIME(1000) */ 1", slots: "1"},
 		{name: "versioned", src: "/*!40101 SET NAMES 'x' */", slots: "'x'"},
-		{name: "of a newer server", src: "select 1 /*!99999 + 2 */", slots: "1"},
-		{name: "MariaDB's", src: "select 1 /*M!100100 + 2 */", slots: "1|2", mode: mariaDB},
-		{name: "MariaDB's at MySQL", src: "select 1 /*M!100100 + 2 */", slots: "1|/*M!100100 + 2 */"},
-		{name: "MySQL 8's at MariaDB", src: "select 1 /*!80000 + 2 */", slots: "1", mode: mariaDB},
+		{name: "comment for a newer server", src: "select 1 /*!99999 + 2 */", slots: "1"},
+		{name: "MariaDB comment", src: "select 1 /*M!100100 + 2 */", slots: "1|2", mode: mariaDB},
+		{name: "MariaDB comment on MySQL", src: "select 1 /*M!100100 + 2 */", slots: "1|/*M!100100 + 2 */"},
+		{name: "MySQL 8 comment on MariaDB", src: "select 1 /*!80000 + 2 */", slots: "1", mode: mariaDB},
 		{name: "account", src: "create user 'a'@'%' identified by 'p'", slots: "'a'|'p'"},
 		{name: "dollar quotes", src: "as $$ return 'x $$ 5", slots: "5", mode: Mode{Version: 90700}},
 		{name: "limit", src: "select a from t limit 5,10", slots: "5|10"},
@@ -55,7 +55,7 @@ func TestFingerprintSlots(t *testing.T) {
 	}
 }
 
-// compareWithLexer checks that both ways to find literals find the same, and returns how many there are.
+// compareWithLexer checks that Fingerprint and the lexer find the same slots.
 func compareWithLexer(t *testing.T, src []byte, mode Mode) {
 	t.Helper()
 	_, slots, ok := Fingerprint(src, mode, nil)
@@ -66,7 +66,7 @@ func compareWithLexer(t *testing.T, src []byte, mode Mode) {
 	for {
 		tok, lexed := l.next()
 		if !lexed {
-			return // operators that no statement has: Fingerprint does not look at them
+			return // Fingerprint does not validate operators
 		}
 		if tok.kind == kindEOF {
 			break
@@ -83,7 +83,7 @@ func compareWithLexer(t *testing.T, src []byte, mode Mode) {
 	}
 }
 
-func TestFingerprintRefuses(t *testing.T) {
+func TestFingerprintRejectsInvalidInput(t *testing.T) {
 	for _, src := range []string{"select 'a", "select `a", `select "a`, "select /* a", "select x'1", "a\x00b", "/*!40000 select 1",
 		"select '\\'", "(" + strings.Repeat("1,", maxSlots+1) + ")"} {
 		if _, _, ok := Fingerprint([]byte(src), Mode{}, nil); ok {
@@ -92,7 +92,7 @@ func TestFingerprintRefuses(t *testing.T) {
 	}
 }
 
-func TestShapes(t *testing.T) {
+func TestDigestEquality(t *testing.T) {
 	same := [][2]string{
 		{"select 1", "select 22222222222222222"},
 		{"select 'a'", "select 'it''s'"},
@@ -106,7 +106,7 @@ func TestShapes(t *testing.T) {
 		{"select a1 from t", "select a2 from t"}, {"select `1`", "select `2`"}, {"select @'1'", "select @'2'"},
 		{"select 1 -- x\n", "select 1 /* x */\n"}, {"select 12", "select 1 2"},
 	}
-	shape := func(src string) Shape {
+	digest := func(src string) Digest {
 		s, _, ok := Fingerprint([]byte(src), Mode{}, nil)
 		if !ok {
 			t.Fatalf("no fingerprint: %s", src)
@@ -114,20 +114,19 @@ func TestShapes(t *testing.T) {
 		return s
 	}
 	for _, p := range same {
-		if shape(p[0]) != shape(p[1]) {
+		if digest(p[0]) != digest(p[1]) {
 			t.Errorf("%q and %q differ", p[0], p[1])
 		}
 	}
 	for _, p := range other {
-		if shape(p[0]) == shape(p[1]) {
+		if digest(p[0]) == digest(p[1]) {
 			t.Errorf("%q and %q are the same", p[0], p[1])
 		}
 	}
 }
 
-// TestShapeQuality looks for collisions of each half (which would show long before those of the whole), and for bits that
-// do not react to a change of one byte.
-func TestShapeQuality(t *testing.T) {
+// TestDigestQuality checks each 64-bit half for collisions, which would appear long before 128-bit collisions. It also checks that every bit responds to a one-byte change.
+func TestDigestQuality(t *testing.T) {
 	const n = 200_000 // expected collisions in 64 bits: n*n/2^65, about 1e-9
 	hi, lo := make(map[uint64]bool, n), make(map[uint64]bool, n)
 	for i := range n {
@@ -136,7 +135,7 @@ func TestShapeQuality(t *testing.T) {
 		hi[s.Hi], lo[s.Lo] = true, true
 	}
 	if len(hi) != n || len(lo) != n {
-		t.Errorf("of %d shapes %d and %d differ in their halves", n, len(hi), len(lo))
+		t.Errorf("%d digests have only %d distinct high halves and %d distinct low halves", n, len(hi), len(lo))
 	}
 	base := []byte("select aaaaaaaaaaaaaaaaaaaaaaaaaaa from bbbbbbbbbbbb where id = 5")
 	was, _, _ := Fingerprint(base, Mode{}, nil)

@@ -1,9 +1,9 @@
 package parse
 
-// call parses the arguments of a function whose name is taken, and what may follow it.
+// call parses the arguments and trailing clauses of a function call. The caller has already consumed the name.
 func (p *parser) call(start int, schema, fn Ident) Expr {
 	f := &FuncCall{Schema: schema, NameSpan: fn.Span}
-	f.Name, _ = lookUp([]byte(fn.Name))
+	f.Name, _ = lookupKeyword([]byte(fn.Name))
 	if f.Name == "" {
 		f.Name = upperASCII(fn.Name)
 	}
@@ -16,7 +16,7 @@ func (p *parser) call(start int, schema, fn Ident) Expr {
 	if schema.Name != "" || !p.keywordArgs(f) {
 		p.plainArgs(f)
 	}
-	if p.err == nil && p.i != end { // keywords of the function's own
+	if p.err == nil && p.i != end { // skip function-specific keywords
 		f.ReservedArg = true
 		p.i = end
 	}
@@ -36,7 +36,7 @@ func upperASCII(s string) string {
 	return string(b)
 }
 
-// plainArgs parses [DISTINCT] a, b [ORDER BY ..]; it stops where it does not know how to go on.
+// plainArgs parses [DISTINCT] a, b [ORDER BY ..]. It stops at the first token that it does not recognize.
 func (p *parser) plainArgs(f *FuncCall) {
 	switch {
 	case p.is(")"):
@@ -51,7 +51,7 @@ func (p *parser) plainArgs(f *FuncCall) {
 	}
 	for {
 		f.Args = append(f.Args, p.expr(0))
-		if p.is("AS") && nameAt(p.ahead(1)) && (p.isAhead(2, ",") || p.isAhead(2, ")")) { // of a loadable function
+		if p.is("AS") && nameAt(p.ahead(1)) && (p.isAhead(2, ",") || p.isAhead(2, ")")) { // argument alias of a loadable function
 			p.i += 2
 			f.ReservedArg = true
 		}
@@ -62,7 +62,7 @@ func (p *parser) plainArgs(f *FuncCall) {
 	f.OrderBy, _ = p.orderBy()
 }
 
-// keywordArgs parses the arguments of the functions that part them by words; false if f is not one of them.
+// keywordArgs parses the arguments of a function that separates them with keywords. It returns false if f is not such a function.
 func (p *parser) keywordArgs(f *FuncCall) bool {
 	switch f.Name {
 	case "CAST", "CONVERT":

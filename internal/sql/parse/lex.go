@@ -19,7 +19,7 @@ const (
 	classNul
 )
 
-// class and identByte are tables that never change after the program has started.
+// class and identByte are lookup tables that are never modified after initialization.
 var (
 	class     = makeClasses()
 	identByte = makeIdentBytes()
@@ -69,7 +69,7 @@ func skipDigits(src []byte, i int) int {
 	return i
 }
 
-// skipQuotedName returns the end of the quoted name that starts at i, or -1. Its quote is doubled inside, never escaped.
+// skipQuotedName returns the end of the quoted identifier at i, or -1. An embedded quote is doubled, never backslash-escaped.
 func skipQuotedName(src []byte, i int) int {
 	q := src[i]
 	for i++; i < len(src); i++ {
@@ -85,7 +85,7 @@ func skipQuotedName(src []byte, i int) int {
 	return -1
 }
 
-// skipString returns the end of the one quoted string that starts at i, or -1, and whether its bytes are not its value.
+// skipString returns the end of the quoted string at i, or -1, and whether the string needs unescaping.
 func skipString(src []byte, i int, backslash bool) (end int, escaped bool) {
 	q := src[i]
 	for i++; i < len(src); i++ {
@@ -104,7 +104,7 @@ func skipString(src []byte, i int, backslash bool) (end int, escaped bool) {
 	return -1, false
 }
 
-// skipStrings is skipString for adjacent strings, which are one literal. Blanks and plain comments may part them.
+// skipStrings is like skipString but includes adjacent strings, which form one literal. Whitespace and plain comments may separate them.
 func skipStrings(src []byte, i int, m *Mode) (end int, escaped bool) {
 	end, escaped = skipString(src, i, !m.NoBackslashEscapes)
 	for end > 0 {
@@ -118,7 +118,7 @@ func skipStrings(src []byte, i int, m *Mode) (end int, escaped bool) {
 	return end, escaped
 }
 
-// skipPlain skips blanks and plain comments. A comment that does not end is not skipped.
+// skipPlain skips whitespace and plain comments. It stops at an unterminated comment.
 func skipPlain(src []byte, i int, m *Mode) int {
 	for i < len(src) {
 		switch class[src[i]] {
@@ -140,16 +140,16 @@ func skipPlain(src []byte, i int, m *Mode) int {
 type commentKind uint8
 
 const (
-	commentNone   commentKind = iota
-	commentLine               // -- or #, without its line end
-	commentBlock              // /* */
-	commentHint               // /*+ */
-	commentIgnore             // /*!99999 */ of a newer server: no code, but not ours to change
-	commentCode               // the opening of /*! */ that the server executes; end is just after its version
-	commentBroken             // never ends
+	commentNone         commentKind = iota
+	commentLine                     // -- or #, without its line end
+	commentBlock                    // /* */
+	commentHint                     // /*+ */
+	commentIgnore                   // /*!99999 */ for a newer server; not executed, but must be preserved
+	commentCode                     // start of an executable /*! */; end is just after its version
+	commentUnterminated             // no closing */
 )
 
-// comment tells what kind of comment starts at i, and where it ends.
+// comment returns the end and the kind of the comment that starts at i.
 func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	rest := src[i:]
 	switch {
@@ -167,7 +167,7 @@ func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 		return versioned(src, i, 4, m)
 	}
 	if end = skipBlock(src, i+2, 0); end < 0 {
-		return len(src), commentBroken
+		return len(src), commentUnterminated
 	}
 	if rest[2] == '+' {
 		return end, commentHint
@@ -175,13 +175,13 @@ func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	return end, commentBlock
 }
 
-// Versions that a server executes when Mode.Version is not known: those of the oldest supported servers.
+// The oldest supported server versions. They apply to versioned comments when Mode.Version is unknown.
 const (
 	oldestMySQL   = 80000
 	oldestMariaDB = 100600
 )
 
-// versioned decides about the comment at i whose version would begin skip bytes later.
+// versioned classifies the versioned comment at i. Its version number, if any, starts at i+skip.
 func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	at := i + skip
 	digits := min(skipDigits(src, at)-at, 6)
@@ -199,7 +199,7 @@ func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	case have == 0:
 		have = oldestMySQL
 	}
-	// MariaDB leaves alone what is meant for MySQL 5.7 and later, unless the comment is its own kind.
+	// MariaDB ignores comments versioned for MySQL 5.7 and later, unless they use the /*M! form.
 	foreign := m.MariaDB && skip == 3 && version >= 50700 && version <= 99999
 	if version <= have && !foreign {
 		return at + digits, commentCode
@@ -207,10 +207,10 @@ func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	if end := skipBlock(src, at, 1); end > 0 {
 		return end, commentIgnore
 	}
-	return len(src), commentBroken
+	return len(src), commentUnterminated
 }
 
-// skipBlock returns the end of a block comment whose text begins at i, or -1. nested is how deep comments in it count.
+// skipBlock returns the end of the block comment whose content starts at i, or -1. nested is the maximum depth of nested comments.
 func skipBlock(src []byte, i, nested int) int {
 	depth := 0
 	for ; i+1 < len(src); i++ {
@@ -229,8 +229,7 @@ func skipBlock(src []byte, i, nested int) int {
 	return -1
 }
 
-// number returns the end of the number that starts at i with a digit or with a point before a digit, and its kind;
-// kindIdent means that it is the beginning of a name such as 1a, whose end it is then.
+// number returns the end and the kind of the number at i, which starts with a digit or with a dot and a digit. For an identifier that starts with a digit, such as 1a, it returns the identifier's end and kindIdent.
 func number(src []byte, i int) (end int, kind tokenKind) {
 	start := i
 	if src[i] == '0' && i+2 < len(src) {
@@ -284,7 +283,7 @@ func exponent(src []byte, i int) int {
 	return -1
 }
 
-// quotedBits says whether x'..' or b'..' starts at i, and where it ends (-1 when it does not end).
+// quotedBits returns the end and the kind of the x'..' or b'..' literal at i. The kind is 0 if there is none, and the end is -1 if it is unterminated.
 func quotedBits(src []byte, i int) (end int, kind tokenKind) {
 	if i+1 >= len(src) || src[i+1] != '\'' {
 		return i, 0
@@ -326,7 +325,7 @@ func dollarQuoted(src []byte, i int, m *Mode) int {
 	return -1
 }
 
-// skipVariable returns the end of the @name, @'name', or @@ that starts at i, or -1. It is the host of an account, too.
+// skipVariable returns the end of the @name, @'name' or @@ at i, or -1. It also matches the host part of an account name.
 func skipVariable(src []byte, i int) int {
 	if i++; i == len(src) {
 		return i
@@ -346,7 +345,7 @@ func skipVariable(src []byte, i int) int {
 	return i
 }
 
-// skipDotted returns the end of the names that follow a name without a blank: after t comes .1a, which is a name.
+// skipDotted skips the dotted components that directly follow an identifier. In t.1a, 1a is an identifier.
 func skipDotted(src []byte, i int) int {
 	for i+1 < len(src) && src[i] == '.' && identByte[src[i+1]] {
 		i = skipIdent(src, i+1)
@@ -376,25 +375,25 @@ const (
 // token is a lexical element. word is the upper-case spelling of a word in the table of words, or of an operator.
 type token struct {
 	start, end int32
-	slot       int32 // -1 if it is none
-	aux        int32 // of a (: index of its ), -1 if there is none; of a ?: its ordinal
+	slot       int32 // -1 if the token is not a slot
+	aux        int32 // for "(", the index of the matching ")" or -1; for "?", its ordinal
 	kind       tokenKind
 	escaped    bool
 	flags      wordFlags
 	word       string
 }
 
-// lexer cuts a statement into tokens. After an error (ok false) it has no more tokens.
+// lexer splits a statement into tokens. It produces no more tokens after an error.
 type lexer struct {
 	src    []byte
 	mode   Mode
 	pos    int
-	slots  int32 // slots met so far
-	code   bool  // inside an executed comment
-	dotted bool  // the token before was a name, and a point follows it directly
+	slots  int32 // number of slots so far
+	code   bool  // inside an executable comment
+	dotted bool  // the previous token was an identifier directly followed by a dot
 }
 
-// next returns the next token; at the end it has the kind kindEOF. ok is false for text that has no tokens.
+// next returns the next token, or a kindEOF token at the end. ok is false if the text cannot be tokenized.
 func (l *lexer) next() (t token, ok bool) {
 	if !l.trivia() {
 		return token{kind: kindEOF, start: int32(l.pos), end: int32(l.pos), slot: -1}, false
@@ -472,15 +471,15 @@ func (l *lexer) finish(t *token, end int) {
 	name := t.kind == kindIdent || t.kind == kindQuoted
 	before := end+1 < len(l.src) && l.src[end] == '.' && identByte[l.src[end+1]]
 	if t.kind == kindIdent && !l.dotted {
-		t.word, t.flags = lookUp(l.src[t.start:end])
-		if before && !isScope(t.word) { // a name, whatever it spells
+		t.word, t.flags = lookupKeyword(l.src[t.start:end])
+		if before && !isScope(t.word) { // a keyword before a dot is an identifier
 			t.word, t.flags = "", 0
 		}
 	}
 	l.dotted = name && before || l.dotted && t.kind == kindPunct && t.word == "."
 }
 
-// isScope says whether a word stands before the point of a system variable.
+// isScope reports whether word is a system variable scope.
 func isScope(word string) bool {
 	switch word {
 	case "GLOBAL", "SESSION", "LOCAL", "PERSIST", "PERSIST_ONLY":
@@ -489,7 +488,7 @@ func isScope(word string) bool {
 	return false
 }
 
-// trivia skips blanks and comments; false if a comment does not end.
+// trivia skips whitespace and comments. It returns false for an unterminated comment.
 func (l *lexer) trivia() bool {
 	for l.pos < len(l.src) {
 		switch class[l.src[l.pos]] {
@@ -500,7 +499,7 @@ func (l *lexer) trivia() bool {
 			switch what {
 			case commentNone:
 				return true
-			case commentBroken:
+			case commentUnterminated:
 				return false
 			case commentLine, commentBlock:
 				l.slots++

@@ -10,7 +10,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// pieces are the spans of one statement's nodes, by what may stand in their place.
+// fragments contains the text of corpus nodes, grouped by the kind of node that they can replace.
 type fragments struct{ exprs, tables, queries []string }
 
 func collect(t *testing.T, mode Mode) (list []entry, f fragments) {
@@ -36,7 +36,7 @@ func collect(t *testing.T, mode Mode) (list []entry, f fragments) {
 	return list, f
 }
 
-// mutate puts a fragment of another statement into one, or drops, doubles or exchanges tokens.
+// mutate splices a fragment of another statement into src, or deletes, duplicates or replaces a token.
 func mutate(rng *rand.Rand, src string, mode Mode, f fragments) string {
 	pick := func(list []string) string { return list[rng.IntN(len(list))] }
 	if rng.IntN(3) > 0 {
@@ -86,7 +86,7 @@ func mutate(rng *rand.Rand, src string, mode Mode, f fragments) string {
 	return string(e.Apply(nil, []byte(src)))
 }
 
-// acceptsMutations asks a server about statements that nobody wrote.
+// acceptsMutations checks that Parse accepts every randomly mutated statement that the server accepts.
 func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 	const seed, count = 1, 4000
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -95,7 +95,7 @@ func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 	for range count {
 		src := mutate(rng, list[rng.IntN(len(list))].src, mode, f)
 		if strings.HasPrefix(src, "set statement") {
-			continue // MariaDB 10.11 dies of PREPARE when a value there names a column
+			continue // MariaDB 10.11 crashes on PREPARE if such a value names a column
 		}
 		_, err := Parse([]byte(src), mode)
 		if !parses(t, conn, src) {
@@ -111,7 +111,7 @@ func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 	}
 }
 
-// parses says whether the server gets past the syntax: it knows the statement, or misses only what it names.
+// parses reports whether the server accepts the syntax of src, even if the objects that it names do not exist.
 func parses(t *testing.T, conn *sql.Conn, src string) bool {
 	t.Helper()
 	stmt, err := conn.PrepareContext(t.Context(), src)
@@ -124,7 +124,7 @@ func parses(t *testing.T, conn *sql.Conn, src string) bool {
 		t.Fatalf("%s: %v", src, err)
 	}
 	switch e.Number {
-	case 1146, 1049: // no such table, no such database: looked for after the syntax is known to be good
+	case 1146, 1049: // unknown table or database; raised only after parsing succeeds
 		return true
 	}
 	return false

@@ -2,11 +2,10 @@ package parse
 
 import "strings"
 
-// maxColumnName is the length of a column's name in bytes beyond which servers cut the text of an expression.
+// maxColumnName is the length in bytes at which the server truncates a column name derived from an expression.
 const maxColumnName = 255
 
-// ColumnName returns the name that a server gives to the column of a select item: its alias, the column's own name, or
-// the text of the expression as it was written. A star has no name: "".
+// ColumnName returns the name that the server gives a select item's result column: the alias, the column name, or the expression as written. It returns "" for a star.
 func ColumnName(src []byte, item SelectItem, mode Mode) string {
 	switch {
 	case item.Star:
@@ -20,7 +19,7 @@ func ColumnName(src []byte, item SelectItem, mode Mode) string {
 	case *Literal:
 		switch {
 		case e.Kind == LitString:
-			return cutName(stringName(src, e, mode))
+			return truncateName(stringName(src, e, mode))
 		case e.Kind == LitTrue && mode.MariaDB:
 			return "TRUE"
 		case e.Kind == LitFalse && mode.MariaDB:
@@ -28,13 +27,13 @@ func ColumnName(src []byte, item SelectItem, mode Mode) string {
 		case e.Kind == LitNull:
 			return "NULL"
 		case e.Kind == LitInt, e.Kind == LitDecimal, e.Kind == LitFloat:
-			return cutName(string(e.Text(src)))
+			return truncateName(string(e.Text(src)))
 		}
 	}
-	return cutName(string(item.Expr.Range().Text(src)))
+	return truncateName(string(item.Expr.Range().Text(src)))
 }
 
-// bare takes off the parentheses and plus signs, which leave no trace in the names of columns, numbers, strings and NULL.
+// bare strips parentheses and unary plus. The server omits them when naming a column reference, number, string or NULL.
 func bare(e Expr) Expr {
 	for {
 		switch outer := e.(type) {
@@ -51,7 +50,7 @@ func bare(e Expr) Expr {
 	}
 }
 
-// stringName is the name of a column that is a string: its contents without blanks and control characters in front.
+// stringName returns the column name for a string literal: its value without leading spaces and control characters.
 func stringName(src []byte, lit *Literal, mode Mode) string {
 	l := lexer{src: src, mode: mode, pos: lit.Start}
 	t, ok := l.next()
@@ -61,15 +60,15 @@ func stringName(src []byte, lit *Literal, mode Mode) string {
 	if !ok || t.kind != kindString {
 		return string(lit.Text(src))
 	}
-	if !mode.MariaDB { // MySQL names it by the first of adjacent strings
+	if !mode.MariaDB { // MySQL uses only the first of several adjacent strings
 		end, escaped := skipString(src, int(t.start), !mode.NoBackslashEscapes)
 		t.end, t.escaped = int32(end), escaped
 	}
 	return strings.TrimLeftFunc(l.value(t), func(r rune) bool { return r <= ' ' || r == 0x7f })
 }
 
-// cutName cuts a name at its limit, not inside a character.
-func cutName(s string) string {
+// truncateName truncates a name to maxColumnName bytes at a character boundary.
+func truncateName(s string) string {
 	if len(s) <= maxColumnName {
 		return s
 	}
@@ -80,8 +79,7 @@ func cutName(s string) string {
 	return s[:n]
 }
 
-// SameExpr says whether two expressions are equal token by token: blanks and comments do not matter, nor does the case
-// of words, nor backquotes around names. Literals must be written the same. A qualified and an unqualified name differ.
+// SameExpr reports whether two expressions have the same tokens. It ignores whitespace, comments, the case of keywords and identifiers, and backticks. Literals must be spelled identically. A qualified name differs from an unqualified one.
 func SameExpr(srcA []byte, a Expr, srcB []byte, b Expr) bool {
 	la := lexer{src: a.Range().Text(srcA)}
 	lb := lexer{src: b.Range().Text(srcB)}

@@ -43,7 +43,7 @@ func columnNames(t *testing.T, conn *sql.Conn, mode Mode) {
 			continue
 		}
 		if got := ColumnName([]byte(src), stmt.(*SelectStmt).Items[0], mode); got != cols[0] {
-			t.Errorf("%s: %q, the server says %q", src, got, cols[0])
+			t.Errorf("%s: %q, the server returned %q", src, got, cols[0])
 		}
 	}
 }

@@ -55,7 +55,7 @@ func TestEmptyStatements(t *testing.T) {
 	}
 }
 
-// TestModes has statements whose tree depends on the mode.
+// TestModes checks statements whose tree depends on the Mode.
 func TestModes(t *testing.T) {
 	for _, c := range []struct {
 		src, want string
@@ -79,7 +79,7 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// TestPrecedence writes the parentheses out.
+// TestPrecedence compares each expression with its fully parenthesized form.
 func TestPrecedence(t *testing.T) {
 	for src, want := range map[string]string{
 		"a or b and c":                         "(a OR (b AND c))",
@@ -115,40 +115,40 @@ func TestPrecedence(t *testing.T) {
 			t.Errorf("%s: %v", src, err)
 			continue
 		}
-		if got := spell([]byte("do "+src), stmt.(*DoStmt).Exprs[0]); got != want {
+		if got := parenthesize([]byte("do "+src), stmt.(*DoStmt).Exprs[0]); got != want {
 			t.Errorf("%s: %s, want %s", src, got, want)
 		}
 	}
 }
 
-func spell(src []byte, e Expr) string {
+func parenthesize(src []byte, e Expr) string {
 	not := map[bool]string{true: "NOT "}
 	switch e := e.(type) {
 	case *Binary:
-		return fmt.Sprintf("(%s %s %s)", spell(src, e.Left), e.Op, spell(src, e.Right))
+		return fmt.Sprintf("(%s %s %s)", parenthesize(src, e.Left), e.Op, parenthesize(src, e.Right))
 	case *Unary:
-		return fmt.Sprintf("(%s %s)", e.Op, spell(src, e.Expr))
+		return fmt.Sprintf("(%s %s)", e.Op, parenthesize(src, e.Expr))
 	case *IsExpr:
-		return fmt.Sprintf("(%s IS %s%s)", spell(src, e.Expr), not[e.Not], e.What)
+		return fmt.Sprintf("(%s IS %s%s)", parenthesize(src, e.Expr), not[e.Not], e.What)
 	case *InExpr:
 		var list []string
 		for _, x := range e.List {
-			list = append(list, spell(src, x))
+			list = append(list, parenthesize(src, x))
 		}
-		return fmt.Sprintf("(%s %sIN %s)", spell(src, e.Expr), not[e.Not], strings.Join(list, ", "))
+		return fmt.Sprintf("(%s %sIN %s)", parenthesize(src, e.Expr), not[e.Not], strings.Join(list, ", "))
 	case *Between:
-		return fmt.Sprintf("(%s %sBETWEEN %s AND %s)", spell(src, e.Expr), not[e.Not], spell(src, e.Low), spell(src, e.High))
+		return fmt.Sprintf("(%s %sBETWEEN %s AND %s)", parenthesize(src, e.Expr), not[e.Not], parenthesize(src, e.Low), parenthesize(src, e.High))
 	case *Collate:
-		return fmt.Sprintf("(%s COLLATE %s)", spell(src, e.Expr), e.Name)
+		return fmt.Sprintf("(%s COLLATE %s)", parenthesize(src, e.Expr), e.Name)
 	case *Interval:
-		return fmt.Sprintf("INTERVAL %s %s", spell(src, e.Expr), e.Unit)
+		return fmt.Sprintf("INTERVAL %s %s", parenthesize(src, e.Expr), e.Unit)
 	case *CaseExpr:
 		return "CASE"
 	}
 	return string(e.Range().Text(src))
 }
 
-// TestDepth has texts that would overflow the stack of a parser without limits.
+// TestDepth checks inputs that would overflow the stack of a parser without depth limits.
 func TestDepth(t *testing.T) {
 	const n = 200_000
 	for name, src := range map[string]string{
@@ -167,7 +167,7 @@ func TestDepth(t *testing.T) {
 		"explain":     strings.Repeat("explain ", n) + "select 1",
 		"set":         strings.Repeat("set statement a=1 for ", n) + "select 1",
 		"assignments": "select " + strings.Repeat("@a:=", n) + "1",
-		// The tree is as high as all chains together.
+		// The heights of nested chains add up.
 		"chains in chains": "select ((((1" + strings.Repeat(strings.Repeat("+1", n/4)+")", 4),
 		"chains in calls":  "select " + strings.Repeat("1"+strings.Repeat("+1", n/4)+"+f(2, ", 4) + "1))))",
 		"unions in unions": "((((select 1" + strings.Repeat(strings.Repeat(" union select 1", n/4)+")", 4),

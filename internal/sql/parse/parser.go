@@ -2,20 +2,19 @@ package parse
 
 import "strings"
 
-// Parse parses one statement. A semicolon may follow it. An empty text, or one of comments alone, is an *OtherStmt without
-// words. The error is a *SyntaxError, which wraps ErrSyntax. The tree keeps no reference to src.
+// Parse parses one statement with an optional trailing semicolon. Empty or comment-only input yields an *OtherStmt with no Words. Errors have type *SyntaxError and wrap ErrSyntax. The tree keeps no reference to src.
 func Parse(src []byte, mode Mode) (Statement, error) {
 	if len(src) > maxSource {
 		return nil, errTooLong
 	}
-	p := &parser{src: src, mode: mode, mayBulk: len(src) >= bulkFrom}
-	if !p.tokenise(0) {
+	p := &parser{src: src, mode: mode, mayBulk: len(src) >= minBulkInsertSize}
+	if !p.tokenize(0) {
 		return nil, p.err
 	}
 	stmt := p.statement()
-	if x, ok := stmt.(*InsertStmt); p.bulk != nil && (!ok || x.Bulk == nil) { // rows were left out that belong to something else
+	if x, ok := stmt.(*InsertStmt); p.bulk != nil && (!ok || x.Bulk == nil) { // the skipped rows were not INSERT values; reparse
 		p = &parser{src: src, mode: mode}
-		if !p.tokenise(0) {
+		if !p.tokenize(0) {
 			return nil, p.err
 		}
 		stmt = p.statement()
@@ -31,32 +30,31 @@ func Parse(src []byte, mode Mode) (Statement, error) {
 	return stmt, nil
 }
 
-// parser walks over the tokens of a statement. After the first error it stands at the end for good: every test for
-// a token is false from then on, so that loops end and callers need not ask.
+// parser consumes the tokens of a statement. After the first error it stays at EOF and every token test fails. Loops therefore terminate, and callers need not check for errors.
 type parser struct {
 	src   []byte
 	mode  Mode
 	toks  []token
 	i     int
 	depth int
-	// height is that of the highest tree of operations so far, in the innermost chain that is being parsed: an upper bound.
+	// height is an upper bound on the height of the operator trees parsed so far in the innermost chain.
 	height int
 	onDup  bool // in ON DUPLICATE KEY UPDATE, where VALUES(a) is a function
 	lits   []Literal
 	err    *SyntaxError
 
-	mayBulk bool   // rows of an INSERT may be left out of the tokens
-	bulk    []Span // the batches of rows that were, the first row with them
-	bulkAt  int    // the index of the token behind VALUES
+	mayBulk bool   // the tokenizer may skip the rows of an INSERT
+	bulk    []Span // batches of skipped rows, including the first row
+	bulkAt  int    // index of the token after VALUES
 }
 
-// maxTokens is for how many tokens memory is taken beforehand: 48 bytes each. A large statement is often one long literal.
-const maxTokens = 4096
+// maxPreallocTokens limits the number of preallocated tokens, at 48 bytes each. A large statement is often just one long literal.
+const maxPreallocTokens = 4096
 
-// tokenise reads all tokens from a place on and pairs the parentheses; false leaves the error in p.err.
-func (p *parser) tokenise(from int) bool {
+// tokenize reads all tokens starting at offset from and matches parentheses. On failure it sets p.err and returns false.
+func (p *parser) tokenize(from int) bool {
 	l := lexer{src: p.src, mode: p.mode, pos: from}
-	p.toks = make([]token, 0, min((len(p.src)-from)/3+8, maxTokens))
+	p.toks = make([]token, 0, min((len(p.src)-from)/3+8, maxPreallocTokens))
 	var open []int32
 	params := int32(0)
 	for {
@@ -90,7 +88,7 @@ func (p *parser) tokenise(from int) bool {
 	}
 }
 
-// rowsFollow says whether the token is the VALUES of an INSERT. It gives the search up at whatever else rows may come from.
+// rowsFollow reports whether t is the VALUES keyword of an INSERT. It disables bulk parsing when it sees any other row source.
 func (p *parser) rowsFollow(t *token) bool {
 	switch {
 	case len(p.toks) == 1:
@@ -103,7 +101,7 @@ func (p *parser) rowsFollow(t *token) bool {
 	return false
 }
 
-// fail reports the current token as the one that does not fit.
+// fail records a syntax error at the current token.
 func (p *parser) fail() { p.failWith("") }
 
 func (p *parser) failWith(reason string) {
@@ -114,7 +112,7 @@ func (p *parser) failWith(reason string) {
 	p.i = len(p.toks) - 1
 }
 
-// enter counts a level of nesting, which the caller must leave again; false when it is one too many.
+// enter increments the nesting depth and returns false if it exceeds maxDepth. The caller must call leave afterward.
 func (p *parser) enter() bool {
 	if p.depth++; p.depth > maxDepth {
 		p.failWith("nested more than 500 levels deep")
@@ -125,8 +123,7 @@ func (p *parser) enter() bool {
 
 func (p *parser) leave() { p.depth-- }
 
-// chain ends a chain of n operations in a row, each of which may be below the one after it, and refuses a tree that is too high. outer is
-// the height before the chain, since which p.height was counted anew.
+// chain accounts for n chained operators, each of which can add a level to the tree, and fails if the tree is too high. outer is the value of p.height that the caller saved before resetting it for this chain.
 func (p *parser) chain(n, outer int) {
 	if p.height += n; p.height > maxChain {
 		p.failWith("too many operations in a row")
@@ -136,7 +133,7 @@ func (p *parser) chain(n, outer int) {
 
 func (p *parser) tok() *token { return &p.toks[p.i] }
 
-// ahead returns the token n places further, the end token beyond the end.
+// ahead returns the token n positions ahead, or the EOF token if there is none.
 func (p *parser) ahead(n int) *token { return &p.toks[min(p.i+n, len(p.toks)-1)] }
 
 func (p *parser) atEnd() bool { return p.toks[p.i].kind == kindEOF }
@@ -149,7 +146,7 @@ func (p *parser) next() *token {
 	return t
 }
 
-// start is where the current token begins, end where the one before it ended.
+// start returns the offset of the current token.
 func (p *parser) start() int { return int(p.toks[p.i].start) }
 
 func (p *parser) end() int {
@@ -159,7 +156,7 @@ func (p *parser) end() int {
 	return int(p.toks[p.i-1].end)
 }
 
-// from is the span from a start to the end of the last token.
+// from returns the span from start to the end of the last consumed token.
 func (p *parser) from(start int) Span { return Span{start, max(start, p.end())} }
 
 func (p *parser) is(word string) bool { return p.toks[p.i].word == word }
@@ -189,7 +186,7 @@ func (p *parser) expect(word string) {
 	}
 }
 
-// oneOf says whether the current token is one of the words.
+// oneOf reports whether the current token is one of words.
 func (p *parser) oneOf(words ...string) bool { return isOneOf(p.tok().word, words...) }
 
 func isOneOf(word string, words ...string) bool {
@@ -215,17 +212,17 @@ func (p *parser) upper(t *token) string {
 	return strings.ToUpper(string(p.text(t)))
 }
 
-// wordIs compares a word that need not be in the table of words. word is in upper case.
+// wordIs reports whether t spells word, which is in upper case and need not be in the keyword table.
 func (p *parser) wordIs(t *token, word string) bool {
 	return t.kind == kindIdent && strings.EqualFold(string(p.text(t)), word)
 }
 
-// nameAt says whether a token can be a name.
+// nameAt reports whether t can be an identifier.
 func nameAt(t *token) bool {
 	return t.kind == kindQuoted || t.kind == kindIdent && t.flags&reserved == 0
 }
 
-// ident takes a name.
+// ident consumes an identifier.
 func (p *parser) ident() Ident {
 	t := p.tok()
 	if !nameAt(t) {
@@ -235,7 +232,7 @@ func (p *parser) ident() Ident {
 	return p.makeIdent(p.next())
 }
 
-// identAfterDot takes a name where every word is one.
+// identAfterDot consumes an identifier in a position where reserved words are allowed.
 func (p *parser) identAfterDot() Ident {
 	if t := p.tok(); t.kind != kindQuoted && t.kind != kindIdent {
 		p.fail()
@@ -248,12 +245,12 @@ func (p *parser) makeIdent(t *token) Ident {
 	return Ident{Span: Span{int(t.start), int(t.end)}, Name: name(p.text(t))}
 }
 
-// alias takes [AS] name, if there is one. With strings it may be a string.
+// alias consumes an optional [AS] name. If strings is true, the name may be a string literal.
 func (p *parser) alias(strings bool) Ident {
 	as := p.accept("AS")
 	t := p.tok()
 	switch {
-	case nameAt(t) && (as || !p.goesOn(t)):
+	case nameAt(t) && (as || !p.startsClause(t)):
 		return p.makeIdent(p.next())
 	case t.kind == kindString && strings:
 		p.next()
@@ -266,8 +263,8 @@ func (p *parser) alias(strings bool) Ident {
 	return Ident{}
 }
 
-// goesOn says whether a word that may be a name begins the next clause instead of being an alias.
-func (p *parser) goesOn(t *token) bool {
+// startsClause reports whether a non-reserved keyword starts the next clause rather than being an alias.
+func (p *parser) startsClause(t *token) bool {
 	n := p.ahead(1)
 	switch t.word {
 	case "WINDOW":
@@ -294,7 +291,7 @@ func (p *parser) value(t *token) string {
 	return l.value(*t)
 }
 
-// tableName takes [schema.]table.
+// tableName parses [schema.]table.
 func (p *parser) tableName() TableName {
 	start := p.start()
 	if p.accept(".") { // .t is t
@@ -309,7 +306,7 @@ func (p *parser) tableName() TableName {
 	return n
 }
 
-// tableNames takes a list of table names.
+// tableNames parses a list of table names.
 func (p *parser) tableNames() []TableName {
 	list := []TableName{p.tableName()}
 	for p.accept(",") {
@@ -318,7 +315,7 @@ func (p *parser) tableNames() []TableName {
 	return list
 }
 
-// names takes (a, b, c).
+// names parses (a, b, c).
 func (p *parser) names() []Ident {
 	p.expect("(")
 	var list []Ident
@@ -352,7 +349,7 @@ func (p *parser) skipUntil(words ...string) {
 	}
 }
 
-// statement parses a statement by its first word.
+// statement parses a statement, dispatching on its first keyword.
 func (p *parser) statement() Statement {
 	if !p.enter() {
 		return &OtherStmt{}

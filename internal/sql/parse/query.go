@@ -1,6 +1,6 @@
 package parse
 
-// query parses a query with everything that may follow it.
+// query parses a query and its trailing clauses.
 func (p *parser) query() Query {
 	if !p.enter() {
 		return &TableStmt{}
@@ -59,7 +59,7 @@ func (p *parser) setOperations(start, level int) Query {
 	return left
 }
 
-// operand parses one operand of a set operation, without ORDER BY and what comes after it.
+// operand parses one operand of a set operation, excluding ORDER BY and later clauses.
 func (p *parser) operand() Query {
 	start := p.start()
 	switch {
@@ -79,7 +79,7 @@ func (p *parser) operand() Query {
 	return &TableStmt{}
 }
 
-// queryAt says whether the ( at token i begins a query in parentheses, not an expression or a join.
+// queryAt reports whether the "(" at token i opens a query rather than an expression or a join.
 func (p *parser) queryAt(i int) bool {
 	j := i
 	for p.toks[j].word == "(" {
@@ -97,13 +97,13 @@ func (p *parser) queryAt(i int) bool {
 			return false
 		}
 	case "VALUES":
-		if p.toks[j+1].word != "ROW" && (p.onDup || !p.mode.MariaDB) { // the function
+		if p.toks[j+1].word != "ROW" && (p.onDup || !p.mode.MariaDB) { // the VALUES() function
 			return false
 		}
 	default:
 		return false
 	}
-	for j--; j > i; j-- { // what follows each inner parenthesis must be able to follow a query
+	for j--; j > i; j-- { // the token after each inner ")" must be valid after a query
 		after := int(p.toks[j].aux) + 1
 		if after == 0 || !isOneOf(p.toks[after].word, ")", "UNION", "EXCEPT", "INTERSECT", "MINUS", "ORDER", "LIMIT", "FOR", "LOCK", "INTO",
 			"OFFSET", "FETCH") {
@@ -190,7 +190,7 @@ func (p *parser) withStatement() Statement {
 	return p.queryAfterWith(with, start)
 }
 
-// selectBlock parses SELECT up to and with HAVING, WINDOW and QUALIFY.
+// selectBlock parses a SELECT through its HAVING, WINDOW and QUALIFY clauses.
 func (p *parser) selectBlock() *SelectStmt {
 	start := p.start()
 	p.expect("SELECT")
@@ -378,7 +378,7 @@ func (p *parser) limit() *Limit {
 	return l
 }
 
-// lock parses the locking clauses, which count as one.
+// lock parses all locking clauses and merges them into one.
 func (p *parser) lock() *LockClause {
 	start := p.start()
 	var l *LockClause

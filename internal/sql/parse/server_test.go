@@ -15,7 +15,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// serverBinary finds a server, which the test cannot do without.
+// serverBinary locates a server binary and fails the test if there is none.
 func serverBinary(t *testing.T, env string, places ...string) string {
 	t.Helper()
 	if p := os.Getenv(env); p != "" {
@@ -83,7 +83,7 @@ func connect(t *testing.T, socket, log string) *sql.Conn {
 		select {
 		case <-ctx.Done():
 			text, _ := os.ReadFile(log)
-			t.Fatalf("server does not answer: %v\n%s", err, text)
+			t.Fatalf("server is not responding: %v\n%s", err, text)
 		case <-tick.C:
 		}
 	}
@@ -111,13 +111,12 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// acceptsCorpus asks a server about every statement of the corpus by PREPARE: what is not a syntax error there must
-// not be one here.
+// acceptsCorpus prepares every corpus statement on the server. Parse must accept each statement for which the server reports no syntax error.
 func acceptsCorpus(t *testing.T, conn *sql.Conn, mode Mode) {
 	accepted, total := 0, 0
 	for _, m := range []Mode{modeMySQL, modeMariaDB} { // the other flavor's statements, too
 		for _, e := range corpus(t, m.MariaDB) {
-			refused := refuses(t, conn, e.src)
+			refused := serverRejectsSyntax(t, conn, e.src)
 			if m == mode {
 				total++
 				if !refused {
@@ -137,8 +136,8 @@ func acceptsCorpus(t *testing.T, conn *sql.Conn, mode Mode) {
 	}
 }
 
-// refuses says whether the server finds a syntax error.
-func refuses(t *testing.T, conn *sql.Conn, src string) bool {
+// serverRejectsSyntax reports whether the server returns a syntax error for src.
+func serverRejectsSyntax(t *testing.T, conn *sql.Conn, src string) bool {
 	t.Helper()
 	stmt, err := conn.PrepareContext(t.Context(), src)
 	if err == nil {

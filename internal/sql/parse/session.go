@@ -2,7 +2,7 @@ package parse
 
 import "strings"
 
-// sessionStatement parses the statements about sessions, transactions and the server; nil if it is none of them.
+// sessionStatement parses a session, transaction or server statement. It returns nil for any other statement.
 func (p *parser) sessionStatement(t *token) Statement {
 	start := int(t.start)
 	second := p.ahead(1).word
@@ -94,7 +94,7 @@ func (p *parser) use(start int) Statement {
 		p.next()
 		u.DB = name(p.text(first))
 	}
-	for { // db:shard@type, whose parts are tokens of several kinds
+	for { // db:shard@type spans several tokens
 		t := p.tok()
 		if t.kind == kindEOF || t.word == ";" || t != first && int(t.start) != p.end() {
 			break
@@ -135,7 +135,7 @@ func (p *parser) finishTransaction(start int) Statement {
 	s := &TxnStmt{Kind: p.next().word}
 	p.accept("WORK")
 	if s.Kind == "ROLLBACK" && p.accept("TO") {
-		if nameAt(p.ahead(1)) { // else it is the savepoint's name
+		if nameAt(p.ahead(1)) { // otherwise SAVEPOINT is the savepoint's name
 			p.accept("SAVEPOINT")
 		}
 		s.Kind, s.Name = "ROLLBACK TO", p.ident()
@@ -400,7 +400,7 @@ func (p *parser) setItems() []SetItem {
 	}
 }
 
-// setVariable takes @a, @@[scope.]a, and [scope] a[.b].
+// setVariable parses @a, @@[scope.]a or [scope] a[.b].
 func (p *parser) setVariable() Variable {
 	start := p.start()
 	switch t := p.tok(); t.kind {
@@ -423,7 +423,7 @@ func (p *parser) setVariable() Variable {
 	return v
 }
 
-// setValue parses an expression, or takes a bare word that elsewhere is no name, such as ON or BINARY.
+// setValue parses an expression, or a bare keyword such as ON or BINARY that is not a valid identifier elsewhere.
 func (p *parser) setValue() Expr {
 	t, n := p.tok(), p.ahead(1)
 	bare := t.kind == kindIdent && (t.flags&reserved != 0 || t.word == "BINARY") && !isOneOf(t.word, "NULL", "TRUE", "FALSE", "DEFAULT", "CURRENT_USER")

@@ -2,7 +2,7 @@ package parse
 
 import "strings"
 
-// show parses SHOW: its words, then the clauses that many kinds of it share. What it does not know it skips.
+// show parses the keywords of a SHOW statement and the clauses common to most forms. It skips unknown syntax.
 func (p *parser) show(start int) Statement {
 	p.next()
 	s := &ShowStmt{}
@@ -33,7 +33,7 @@ func (p *parser) show(start int) Statement {
 	return s
 }
 
-// showWords takes the words of What.
+// showWords consumes the keywords that form ShowStmt.What.
 func (p *parser) showWords(s *ShowStmt) []string {
 	var words []string
 	for p.tok().kind == kindIdent {
@@ -68,7 +68,7 @@ func (p *parser) showWords(s *ShowStmt) []string {
 	return words
 }
 
-// showCreate takes the name of what is to be created.
+// showCreate parses the object name of SHOW CREATE.
 func (p *parser) showCreate(s *ShowStmt, kind string) {
 	switch kind {
 	case "DATABASE", "SCHEMA":
@@ -105,7 +105,7 @@ func (p *parser) showClauses(s *ShowStmt) {
 	}
 }
 
-// skipOne skips a token, or what is in parentheses.
+// skipOne skips one token or one parenthesized group.
 func (p *parser) skipOne() {
 	switch {
 	case p.is("("):
@@ -117,7 +117,7 @@ func (p *parser) skipOne() {
 	}
 }
 
-// ifExists skips IF [NOT] EXISTS and says which.
+// ifExists consumes IF [NOT] EXISTS and reports which form was present.
 func (p *parser) ifExists() (exists, notExists bool) {
 	switch {
 	case p.accept2("IF", "EXISTS"):

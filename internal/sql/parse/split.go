@@ -1,9 +1,8 @@
 package parse
 
-// Split finds the first statement of a text of several: its span without blanks around it and without the semicolon,
-// and where the next one begins (len(src) when there is none). Semicolons in strings, comments and the bodies of
-// compound statements do not count. An empty statement has an empty span. The error wraps ErrSyntax when the text
-// has no tokens; then the span is the whole rest, so that a server can be asked for its own words.
+// Split finds the first statement of a multi-statement query. It returns the statement's span, without surrounding whitespace or the semicolon, and the offset of the next statement, or len(src) if there is none. It ignores semicolons in strings, comments and compound statement bodies. An empty statement has an empty span.
+//
+// If the text cannot be tokenized, the error wraps ErrSyntax. The span then covers all remaining text, so that the caller can forward it to get the server's error message.
 func Split(src []byte, mode Mode) (first Span, rest int, err error) {
 	if len(src) > maxSource {
 		return Span{0, len(src)}, len(src), errTooLong
@@ -17,7 +16,7 @@ func Split(src []byte, mode Mode) (first Span, rest int, err error) {
 		if s.t[0].word == ";" && s.depth == 0 {
 			return trimmed(src, start, int(s.t[0].start)), nextStart(src, int(s.t[0].end)), nil
 		}
-		s.watch()
+		s.trackDepth()
 	}
 	if s.failed {
 		return Span{start, len(src)}, len(src), syntaxError(src, s.l.pos)
@@ -39,16 +38,16 @@ func nextStart(src []byte, i int) int {
 	return i
 }
 
-// splitter follows the nesting of compound statements. Its window of tokens is the current one and two ahead.
+// splitter tracks the nesting of compound statements, with two tokens of lookahead.
 type splitter struct {
 	l        lexer
 	t        [3]token
 	filled   bool
 	failed   bool
-	prev     string // word of the token before
+	prev     string // keyword of the previous token
 	seen     int    // tokens so far
 	first    string
-	compound bool // the statement may hold others
+	compound bool // the statement can contain nested statements
 	depth    int
 }
 
@@ -79,8 +78,8 @@ func (s *splitter) pull() token {
 	return t
 }
 
-// watch counts what the current token opens or closes.
-func (s *splitter) watch() {
+// trackDepth updates the nesting depth for the current token.
+func (s *splitter) trackDepth() {
 	w := s.t[0].word
 	if s.seen == 0 {
 		s.first = w
@@ -107,7 +106,7 @@ func (s *splitter) watch() {
 			s.depth++
 		}
 	case "IF", "REPEAT":
-		if s.prev != "END" && s.opens() {
+		if s.prev != "END" && s.opensBlock() {
 			s.depth++
 		}
 	case "FOR":
@@ -117,8 +116,8 @@ func (s *splitter) watch() {
 	}
 }
 
-// opens says whether IF or REPEAT begins a statement: not a function with several arguments, not IF [NOT] EXISTS name.
-func (s *splitter) opens() bool {
+// opensBlock reports whether IF or REPEAT starts a compound statement, as opposed to a function call with several arguments or IF [NOT] EXISTS name.
+func (s *splitter) opensBlock() bool {
 	ahead := s.l
 	next, after := s.t[1], s.t[2]
 	if next.word == "NOT" {
@@ -132,7 +131,7 @@ func (s *splitter) opens() bool {
 		return true
 	}
 	depth := 1
-	for t := s.t[2]; t.kind != kindEOF && depth > 0 && depth < maxDepth; t, _ = ahead.next() { // what is deeper is refused anyway
+	for t := s.t[2]; t.kind != kindEOF && depth > 0 && depth < maxDepth; t, _ = ahead.next() { // Parse rejects deeper nesting anyway
 		switch t.word {
 		case "(":
 			depth++

@@ -10,7 +10,7 @@ func TestSplit(t *testing.T) {
 	maria := Mode{MariaDB: true}
 	for _, c := range []struct {
 		src  string
-		want string // statements, parted by |
+		want string // statements, separated by |
 		mode Mode
 	}{
 		{src: "select 1", want: "select 1"},
@@ -49,7 +49,7 @@ func TestSplit(t *testing.T) {
 	}
 }
 
-func TestSplitBroken(t *testing.T) {
+func TestSplitUnterminatedString(t *testing.T) {
 	first, rest, err := Split([]byte("select 1 'a; select 2"), Mode{})
 	if !errors.Is(err, ErrSyntax) || rest != 21 || first.End != 21 {
 		t.Errorf("%v %d %v", first, rest, err)

@@ -9,13 +9,13 @@ func (p *parser) tableRefs() []TableExpr {
 	return list
 }
 
-// joinItem is a reference that waits for the condition of the join that puts it to what stands before it.
+// joinItem is a table reference whose join condition has not been parsed yet.
 type joinItem struct {
 	table TableExpr
 	kind  string
 }
 
-// tableRef parses a reference with its joins. A condition belongs to the nearest join before it that has none.
+// tableRef parses a table reference and its joins. A join condition binds to the nearest preceding join that has none.
 func (p *parser) tableRef() TableExpr {
 	if !p.enter() {
 		return &TableRef{}
@@ -55,7 +55,7 @@ func (p *parser) reduce(stack []joinItem, on Expr, using []Ident) []joinItem {
 	return stack[:len(stack)-1]
 }
 
-// foldJoins joins what is left, from the left: a JOIN b JOIN c ON x is (a JOIN b) JOIN c ON x.
+// foldJoins joins the remaining items left-associatively: a JOIN b JOIN c ON x is (a JOIN b) JOIN c ON x.
 func foldJoins(stack []joinItem) TableExpr {
 	left := stack[0].table
 	for _, item := range stack[1:] {
@@ -76,7 +76,7 @@ func foldJoins(stack []joinItem) TableExpr {
 	return left
 }
 
-// joinKind takes the keywords of a join; "" if there is none.
+// joinKind consumes the join keywords and returns the join type, or "" if there is no join.
 func (p *parser) joinKind() string {
 	switch p.tok().word {
 	case "JOIN":
@@ -174,7 +174,7 @@ func (p *parser) tableFunc(start int) *TableFunc {
 	return f
 }
 
-// namedTable parses a table's name with what belongs to it.
+// namedTable parses a table name with its partition list, alias and hints.
 func (p *parser) namedTable(start int) *TableRef {
 	t := &TableRef{Table: p.tableName()}
 	at := p.start()
@@ -188,7 +188,7 @@ func (p *parser) namedTable(start int) *TableRef {
 	}
 	t.Alias = p.alias(false)
 	at = p.start()
-	if p.is("PARTITION") && p.isAhead(1, "(") { // DELETE has it behind the alias
+	if p.is("PARTITION") && p.isAhead(1, "(") { // in DELETE, PARTITION follows the alias
 		p.next()
 		p.skipParens()
 	}
@@ -205,7 +205,7 @@ func (p *parser) namedTable(start int) *TableRef {
 	return t
 }
 
-// systemTime skips FOR SYSTEM_TIME .. and FOR PORTION OF .., MariaDB's.
+// systemTime skips MariaDB's FOR SYSTEM_TIME and FOR PORTION OF clauses.
 func (p *parser) systemTime() {
 	switch {
 	case p.accept2("FOR", "SYSTEM_TIME"):

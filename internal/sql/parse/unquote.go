@@ -21,7 +21,7 @@ func Unquote(src []byte, s Slot, mode Mode, dst []byte) []byte {
 	return dst
 }
 
-// unescape appends the value of the inside of a string in quotes q.
+// unescape appends the decoded contents of a string that was quoted with q.
 func unescape(in []byte, q byte, backslash bool, dst []byte) []byte {
 	for i := 0; i < len(in); i++ {
 		c := in[i]
@@ -58,7 +58,7 @@ func (l *lexer) value(t token) string {
 	return string(Unquote(l.src, s, l.mode, nil))
 }
 
-// name returns what a name in or without quotes means.
+// name returns the value of a quoted or unquoted identifier.
 func name(text []byte) string {
 	if len(text) < 2 || text[0] != '`' && text[0] != '"' {
 		return string(text)

@@ -1,8 +1,6 @@
 package parse
 
-// Walk calls f for n and then, if f returns true, for everything inside it in the order of the source: statements,
-// queries, table references and expressions, also those of subqueries. Nodes are visited as pointers; the column of an
-// assignment is one of them, lists and clauses (SelectItem, OrderItem, Limit, With) only by what they hold.
+// Walk calls f for n and, if f returns true, walks n's children in source order. It visits statements, queries, table references, expressions and assignment columns, including those in subqueries. Nodes are passed as pointers. For SelectItem, OrderItem, Limit and With, only the contents are visited.
 func Walk(n Node, f func(Node) bool) {
 	if n == nil || !f(n) {
 		return

@@ -2,17 +2,16 @@ package parse
 
 import "strings"
 
-// wordFlags says how a word may be used.
+// wordFlags describes where a keyword is reserved.
 type wordFlags uint8
 
 const (
-	reserved        wordFlags = 1 << iota // never a name without quotes
-	reservedMySQL                         // only there
-	reservedMariaDB                       // only there
+	reserved        wordFlags = 1 << iota // must be quoted to be an identifier
+	reservedMySQL                         // reserved in MySQL only
+	reservedMariaDB                       // reserved in MariaDB only
 )
 
-// The words that the parser tells apart. Reserved are only those that would make a statement ambiguous if they were
-// taken for names: a server refuses more, and says so itself.
+// The keywords that the parser recognizes. A keyword is marked reserved only if treating it as an identifier would make a statement ambiguous. The server reserves more words and reports those errors itself.
 const (
 	wordsReserved = `ALL ALTER ANALYZE AND AS ASC BETWEEN BY CASE CHANGE CHECK COLLATE CONSTRAINT CREATE CROSS DEFAULT DELETE DESC
 DESCRIBE DISTINCT DISTINCTROW DIV DROP DUAL ELSE ENCLOSED ESCAPED EXISTS EXPLAIN FALSE FOR FORCE FOREIGN FROM FULLTEXT
@@ -62,7 +61,7 @@ type wordEntry struct {
 	flags wordFlags
 }
 
-// words never changes after the program has started.
+// words is the keyword table. It is never modified after initialization.
 var words = makeWords()
 
 func makeWords() map[string]wordEntry {
@@ -78,8 +77,8 @@ func makeWords() map[string]wordEntry {
 	return t
 }
 
-// lookUp returns the upper-case spelling of a word of the table, "" for others. It does not allocate.
-func lookUp(text []byte) (string, wordFlags) {
+// lookupKeyword returns the upper-case spelling of a keyword, or "" if text is not a keyword. It does not allocate.
+func lookupKeyword(text []byte) (string, wordFlags) {
 	var upper [maxWord]byte
 	if len(text) > maxWord {
 		return "", 0

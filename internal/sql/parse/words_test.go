@@ -11,8 +11,8 @@ import (
 	"unicode"
 )
 
-// TestWordsInTable checks that every word that the parser asks for is in the table: others are never found.
-func TestWordsInTable(t *testing.T) {
+// TestKeywordTableIsComplete checks that every keyword the parser tests for is in the table. A missing keyword would never match.
+func TestKeywordTableIsComplete(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
@@ -29,10 +29,10 @@ func TestWordsInTable(t *testing.T) {
 		}
 		found++
 		if words[w].word == "" {
-			t.Errorf("%q is not in the table of words", w)
+			t.Errorf("%q is not in the keyword table", w)
 		}
 	}
-	asking := map[string]bool{"is": true, "isAhead": true, "accept": true, "accept2": true, "expect": true, "oneOf": true, "isOneOf": true,
+	matchers := map[string]bool{"is": true, "isAhead": true, "accept": true, "accept2": true, "expect": true, "oneOf": true, "isOneOf": true,
 		"skipUntil": true, "skipWords": true, "options": true}
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") {
@@ -54,7 +54,7 @@ func TestWordsInTable(t *testing.T) {
 			case *ast.Ident:
 				fn = c.Name
 			}
-			if asking[fn] {
+			if matchers[fn] {
 				for _, a := range call.Args {
 					check(a)
 				}
@@ -63,7 +63,7 @@ func TestWordsInTable(t *testing.T) {
 		})
 	}
 	if found < 200 {
-		t.Errorf("looked at %d words only", found)
+		t.Errorf("checked only %d keywords", found)
 	}
 	for w := range words {
 		if len(w) > maxWord {

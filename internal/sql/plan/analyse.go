@@ -7,16 +7,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// maxInsts bounds the tables of one statement: checking them is quadratic, and servers allow 61 in a join.
-const maxInsts = 500
+// maxRelations limits the number of tables in one statement, because the co-location check is quadratic. The server allows 61 tables per join.
+const maxRelations = 500
 
-// analysis is what is known of all tables of a statement and of the equalities between them.
+// analysis records the tables of a statement and the equalities between their columns.
 type analysis struct {
-	b     *builder
-	insts []*inst
-	top   *block       // of the outermost SELECT; nil when the statement is a set operation
-	scope *scope       // of the outermost SELECT
-	busy  []*parse.CTE // being expanded: a reference to one of these is recursive
+	b         *builder
+	relations []*relation
+	top       *block       // outermost SELECT; nil for a set operation
+	scope     *scope       // scope of the outermost SELECT
+	expanding []*parse.CTE // CTEs being expanded; a reference to one is recursive
 }
 
 // arm is one SELECT of a set operation.
@@ -26,30 +26,30 @@ type arm struct {
 	scope *scope
 }
 
-// query analyses a query. parent is the block whose equalities hold inside; nil for none.
-func (a *analysis) query(q parse.Query, sc *scope, parent *block, place string) (*arm, error) {
-	if len(a.insts) > maxInsts {
-		return nil, errcode.New(errcode.StatementLimit, "tables", maxInsts)
+// query analyzes a query. The equalities of parent, which may be nil, also apply inside the query.
+func (a *analysis) query(q parse.Query, sc *scope, parent *block, location string) (*arm, error) {
+	if len(a.relations) > maxRelations {
+		return nil, errcode.New(errcode.StatementLimit, "tables", maxRelations)
 	}
 	switch x := q.(type) {
 	case *parse.SelectStmt:
-		return a.selectStmt(x, sc, parent, place)
+		return a.selectStmt(x, sc, parent, location)
 	case *parse.ParenQuery:
 		sc = withCTEs(sc, x.With)
-		return a.query(x.Query, sc, parent, place)
+		return a.query(x.Query, sc, parent, location)
 	case *parse.SetOpStmt:
 		sc = withCTEs(sc, x.With)
 		for _, side := range []parse.Query{x.Left, x.Right} {
-			if _, err := a.query(side, sc, parent, place); err != nil {
+			if _, err := a.query(side, sc, parent, location); err != nil {
 				return nil, err
 			}
 		}
 		return nil, nil
 	case *parse.TableStmt:
-		blk := &block{parent: parent, place: place, sub: true}
+		blk := &block{parent: parent, location: location, sub: true}
 		return nil, a.tableExpr(&parse.TableRef{Span: x.Table.Span, Table: x.Table}, &scope{parent: sc}, blk)
 	case *parse.ValuesStmt:
-		blk := &block{parent: parent, place: place, sub: true}
+		blk := &block{parent: parent, location: location, sub: true}
 		for _, row := range x.Rows {
 			for _, e := range row {
 				if err := a.expr(e, sc, blk); err != nil {
@@ -83,9 +83,9 @@ func (s *scope) cte(name string) *parse.CTE {
 	return nil
 }
 
-// selectStmt analyses one SELECT block.
-func (a *analysis) selectStmt(sel *parse.SelectStmt, sc *scope, parent *block, place string) (*arm, error) {
-	blk := &block{parent: parent, place: place, sub: place != ""}
+// selectStmt analyzes one SELECT block.
+func (a *analysis) selectStmt(sel *parse.SelectStmt, sc *scope, parent *block, location string) (*arm, error) {
+	blk := &block{parent: parent, location: location, sub: location != ""}
 	inner := &scope{parent: withCTEs(sc, sel.With)}
 	if len(sel.GroupBy) > 0 {
 		if a.b.scopes == nil {
@@ -125,15 +125,15 @@ func (a *analysis) from(list []parse.TableExpr, sc *scope, blk *block) error {
 	return nil
 }
 
-// add puts an inst into the scope and the block.
-func (a *analysis) add(i *inst, sc *scope, blk *block) {
+// add adds a relation to the scope and the block.
+func (a *analysis) add(i *relation, sc *scope, blk *block) {
 	i.block = blk
-	sc.insts = append(sc.insts, i)
-	blk.insts = append(blk.insts, i)
-	a.insts = append(a.insts, i)
+	sc.relations = append(sc.relations, i)
+	blk.relations = append(blk.relations, i)
+	a.relations = append(a.relations, i)
 }
 
-// tableExpr analyses an item of a FROM clause.
+// tableExpr analyzes an item of a FROM clause.
 func (a *analysis) tableExpr(t parse.TableExpr, sc *scope, blk *block) error {
 	switch x := t.(type) {
 	case *parse.TableRef:
@@ -142,7 +142,7 @@ func (a *analysis) tableExpr(t parse.TableExpr, sc *scope, blk *block) error {
 				return a.cteRef(x, c, sc, blk)
 			}
 		}
-		i, err := a.b.newInst(x)
+		i, err := a.b.newRelation(x)
 		if err != nil {
 			return err
 		}
@@ -159,7 +159,7 @@ func (a *analysis) tableExpr(t parse.TableExpr, sc *scope, blk *block) error {
 		}
 		return a.derived(x.Query, x.Alias.Name, x.Columns, outer, sc, blk)
 	case *parse.TableFunc:
-		a.add(&inst{name: x.Alias.Name, kind: instSystem}, sc, blk)
+		a.add(&relation{name: x.Alias.Name, kind: relSystem}, sc, blk)
 		for _, e := range x.Args {
 			if err := a.expr(e, sc, blk); err != nil {
 				return err
@@ -169,46 +169,46 @@ func (a *analysis) tableExpr(t parse.TableExpr, sc *scope, blk *block) error {
 	return nil
 }
 
-// cteRef analyses one use of a common table expression as a subquery of its own.
+// cteRef analyzes one reference to a common table expression as a separate derived table.
 func (a *analysis) cteRef(ref *parse.TableRef, c *parse.CTE, sc *scope, blk *block) error {
 	name := ref.Alias.Name
 	if name == "" {
 		name = ref.Table.Name.Name
 	}
-	for _, b := range a.busy {
+	for _, b := range a.expanding {
 		if b == c {
-			a.add(&inst{name: name, kind: instOpaque}, sc, blk)
+			a.add(&relation{name: name, kind: relOpaque}, sc, blk)
 			return nil
 		}
 	}
-	a.busy = append(a.busy, c)
-	defer func() { a.busy = a.busy[:len(a.busy)-1] }()
+	a.expanding = append(a.expanding, c)
+	defer func() { a.expanding = a.expanding[:len(a.expanding)-1] }()
 	return a.derived(c.Query, name, c.Columns, sc.parent, sc, blk)
 }
 
-// join analyses both sides of a join; the side that may be filled with NULLs is a block of its own.
+// join analyzes both sides of a join. The nullable side of an outer join gets its own block.
 func (a *analysis) join(j *parse.JoinExpr, sc *scope, blk *block) error {
 	left, right, on := blk, blk, blk
 	switch {
 	case strings.HasSuffix(j.Kind, "LEFT"):
-		right = &block{parent: blk, place: blk.place}
+		right = &block{parent: blk, location: blk.location}
 		on = right
 	case strings.HasSuffix(j.Kind, "RIGHT"):
-		left = &block{parent: blk, place: blk.place}
+		left = &block{parent: blk, location: blk.location}
 		on = left
 	}
-	first := len(sc.insts)
+	first := len(sc.relations)
 	if err := a.tableExpr(j.Left, sc, left); err != nil {
 		return err
 	}
-	mid := len(sc.insts)
+	mid := len(sc.relations)
 	if err := a.tableExpr(j.Right, sc, right); err != nil {
 		return err
 	}
 	for _, u := range j.Using {
 		c := &parse.ColumnRef{Name: u}
-		l := (&scope{insts: sc.insts[first:mid]}).owner(c)
-		r := (&scope{insts: sc.insts[mid:]}).owner(c)
+		l := (&scope{relations: sc.relations[first:mid]}).owner(c)
+		r := (&scope{relations: sc.relations[mid:]}).owner(c)
 		if l != nil && r != nil {
 			on.eqs = append(on.eqs, [2]colKey{l.column(u.Name), r.column(u.Name)})
 		}
@@ -216,11 +216,11 @@ func (a *analysis) join(j *parse.JoinExpr, sc *scope, blk *block) error {
 	return a.where(j.On, sc, on)
 }
 
-// derived analyses a subquery in FROM. One whose rows are each made from rows of one shard is looked through.
+// derived analyzes a derived table. If each of its rows comes from a single shard, its vindex columns are exposed to the outer query.
 func (a *analysis) derived(q parse.Query, name string, columns []parse.Ident, outer, sc *scope, blk *block) error {
-	x := &inst{name: name, kind: instOpaque}
-	first := len(a.insts)
-	db := &block{parent: blk, place: name, sub: true}
+	x := &relation{name: name, kind: relOpaque}
+	first := len(a.relations)
+	db := &block{parent: blk, location: name, sub: true}
 	if !decomposable(q) {
 		db = nil
 	}
@@ -228,15 +228,15 @@ func (a *analysis) derived(q parse.Query, name string, columns []parse.Ident, ou
 	if err != nil {
 		return err
 	}
-	if !hasData(a.insts[first:]) {
-		x.kind = instReference
-		for _, i := range a.insts[first:] {
-			if i.kind == instReference {
+	if !hasShardSpecificRows(a.relations[first:]) {
+		x.kind = relReference
+		for _, i := range a.relations[first:] {
+			if i.kind == relReference {
 				x.table = i.table
 			}
 		}
-	} else if in != nil && db != nil && hasShardedInst(in.block) && a.keepsShard(in) {
-		x.kind = instDerived
+	} else if in != nil && db != nil && hasShardedRelation(in.block) && a.isShardLocal(in) {
+		x.kind = relDerived
 		a.export(x, in, columns, db)
 	} else if db != nil {
 		db.parent = nil
@@ -245,34 +245,33 @@ func (a *analysis) derived(q parse.Query, name string, columns []parse.Ident, ou
 	return nil
 }
 
-// hasData reports whether any of the insts has rows that other shards do not have.
-func hasData(insts []*inst) bool {
-	for _, i := range insts {
-		if i.kind != instReference && i.kind != instSystem {
+// hasShardSpecificRows reports whether any of the relations has rows that are not present on every shard.
+func hasShardSpecificRows(relations []*relation) bool {
+	for _, i := range relations {
+		if i.kind != relReference && i.kind != relSystem {
 			return true
 		}
 	}
 	return false
 }
 
-func hasShardedInst(b *block) bool {
-	for _, i := range b.insts {
-		if i.kind == instSharded || i.kind == instDerived || i.kind == instPinned {
+func hasShardedRelation(b *block) bool {
+	for _, i := range b.relations {
+		if i.kind == relSharded || i.kind == relDerived || i.kind == relPinned {
 			return true
 		}
 	}
 	return false
 }
 
-// decomposable reports whether a query might give, shard by shard, what it gives over all shards.
+// decomposable reports whether q is a candidate for running on each shard independently and concatenating the results.
 func decomposable(q parse.Query) bool {
 	sel, ok := unparen(q).(*parse.SelectStmt)
 	return ok && sel.Limit == nil && !sel.Rollup && sel.Into == nil && len(sel.Windows) == 0 && !hasWindow(sel)
 }
 
-// keepsShard reports whether each row of the SELECT is made from rows of one shard: no grouping, or grouping by the
-// columns of a vindex.
-func (a *analysis) keepsShard(in *arm) bool {
+// isShardLocal reports whether each result row of the SELECT depends on only one shard. That is true if it has no grouping, or groups by the columns of a unique vindex.
+func (a *analysis) isShardLocal(in *arm) bool {
 	sel := in.sel
 	if sel.Distinct {
 		var list []parse.Expr
@@ -304,8 +303,8 @@ func (a *analysis) coversVindex(list []parse.Expr, in *arm) bool {
 			}
 		}
 	}
-	for _, i := range in.block.insts {
-		for _, v := range i.vcols {
+	for _, i := range in.block.relations {
+		for _, v := range i.vindexes {
 			all := true
 			for _, c := range v.columns {
 				all = all && have[e.root(colKey{i, c})]
@@ -318,13 +317,13 @@ func (a *analysis) coversVindex(list []parse.Expr, in *arm) bool {
 	return false
 }
 
-// export tells what the columns of a derived table are inside, and gives it the vindexes of which it has all columns.
-func (a *analysis) export(x *inst, in *arm, columns []parse.Ident, db *block) {
+// export maps the columns of a derived table to the underlying columns. The derived table inherits each vindex whose columns it exposes completely.
+func (a *analysis) export(x *relation, in *arm, columns []parse.Ident, db *block) {
 	x.exports = map[string]colKey{}
 	for n, it := range in.sel.Items {
 		if it.Star {
-			if len(in.scope.insts) == 1 && len(in.sel.Items) == 1 && len(columns) == 0 {
-				x.all = in.scope.insts[0]
+			if len(in.scope.relations) == 1 && len(in.sel.Items) == 1 && len(columns) == 0 {
+				x.starSource = in.scope.relations[0]
 			}
 			continue
 		}
@@ -346,18 +345,18 @@ func (a *analysis) export(x *inst, in *arm, columns []parse.Ident, db *block) {
 		x.exports[strings.ToLower(name)] = k
 		in.block.eqs = append(in.block.eqs, [2]colKey{x.column(name), k})
 	}
-	if x.all != nil {
-		for _, v := range x.all.vcols {
-			x.vcols = append(x.vcols, v)
+	if x.starSource != nil {
+		for _, v := range x.starSource.vindexes {
+			x.vindexes = append(x.vindexes, v)
 			for _, c := range v.columns {
-				in.block.eqs = append(in.block.eqs, [2]colKey{{x, c}, {x.all, c}})
+				in.block.eqs = append(in.block.eqs, [2]colKey{{x, c}, {x.starSource, c}})
 			}
 		}
 		return
 	}
 	e := in.block.equalities()
-	for _, i := range in.block.insts {
-		for _, v := range i.vcols {
+	for _, i := range in.block.relations {
+		for _, v := range i.vindexes {
 			names := make([]string, 0, len(v.columns))
 			for _, c := range v.columns {
 				for name := range sortedKeys(x.exports) {
@@ -368,13 +367,13 @@ func (a *analysis) export(x *inst, in *arm, columns []parse.Ident, db *block) {
 				}
 			}
 			if len(names) == len(v.columns) {
-				x.vcols = append(x.vcols, vcol{vindex: v.vindex, columns: names})
+				x.vindexes = append(x.vindexes, vindexColumns{vindex: v.vindex, columns: names})
 			}
 		}
 	}
 }
 
-// where takes the conjuncts of a condition that holds for all rows of the block.
+// where records the conjuncts of a condition that is true for all rows of the block.
 func (a *analysis) where(e parse.Expr, sc *scope, blk *block) error {
 	switch x := e.(type) {
 	case nil:
@@ -404,7 +403,7 @@ func (a *analysis) where(e parse.Expr, sc *scope, blk *block) error {
 	return a.expr(e, sc, blk)
 }
 
-// equal notes an equality between columns, or between a column and a constant.
+// equal records an equality between two columns, or between a column and a constant.
 func (a *analysis) equal(l, r parse.Expr, sc *scope, blk *block) {
 	l, r = unparenExpr(l), unparenExpr(r)
 	if tl, ok := l.(*parse.Tuple); ok {
@@ -441,7 +440,7 @@ func (a *analysis) constant(c *parse.ColumnRef, e parse.Expr, sc *scope, blk *bl
 	}
 }
 
-// nullSafe treats <=> as = unless the constant is NULL, which equals NULL here.
+// nullSafe treats <=> like = when one side is a literal that cannot be NULL.
 func (a *analysis) nullSafe(x *parse.Binary, sc *scope, blk *block) {
 	for _, e := range []parse.Expr{x.Left, x.Right} {
 		if v, ok := a.b.valueOf(e); ok && v.Const == nil && v.Param < 0 {
@@ -450,7 +449,7 @@ func (a *analysis) nullSafe(x *parse.Binary, sc *scope, blk *block) {
 	}
 }
 
-// in notes col IN (constants).
+// in records col IN (constants).
 func (a *analysis) in(x *parse.InExpr, sc *scope, blk *block) {
 	c, ok := unparenExpr(x.Expr).(*parse.ColumnRef)
 	if !ok || a.b.env.Unbound {
@@ -473,19 +472,19 @@ func (a *analysis) in(x *parse.InExpr, sc *scope, blk *block) {
 	}
 }
 
-// inQuery takes col IN (SELECT col2 ...) for an equality inside the subquery when that keeps its meaning there.
+// inQuery records col IN (SELECT col2 ...) as the equality col = col2 inside the subquery, if that preserves the subquery's semantics.
 func (a *analysis) inQuery(x *parse.InExpr, sc *scope, blk *block) error {
 	if err := a.expr(x.Expr, sc, blk); err != nil {
 		return err
 	}
 	var sub *block
 	if decomposable(x.Query) {
-		sub = &block{parent: blk, place: "in IN", sub: true}
+		sub = &block{parent: blk, location: "in an IN condition", sub: true}
 	} else {
 		sub = blk
 	}
-	in, err := a.query(x.Query, sc, sub, "in IN")
-	if err != nil || in == nil || sub == blk || !a.keepsShard(in) || len(in.sel.Items) != 1 {
+	in, err := a.query(x.Query, sc, sub, "in an IN condition")
+	if err != nil || in == nil || sub == blk || !a.isShardLocal(in) || len(in.sel.Items) != 1 {
 		return err
 	}
 	outer, ok1 := unparenExpr(x.Expr).(*parse.ColumnRef)
@@ -500,7 +499,7 @@ func (a *analysis) inQuery(x *parse.InExpr, sc *scope, blk *block) error {
 	return nil
 }
 
-// expr looks for subqueries in an expression.
+// expr analyzes the subqueries in an expression.
 func (a *analysis) expr(e parse.Expr, sc *scope, blk *block) error {
 	if e == nil {
 		return nil

@@ -7,11 +7,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Servers compute with more digits of an AVG than they show: AVG(a) of 1, 0 and 0 is 0.3333, AVG(a) * 100 is 33.3333. So
-// the finishing statement gets each AVG twice, and results are rounded to the digits that the shards say they have.
+// The server computes with more digits of an AVG than it displays. For the values 1, 0 and 0, AVG(a) is 0.3333 but AVG(a) * 100 is 33.3333. The final query (see Finish) therefore receives each AVG at both precisions, and its results are rounded to the scale that the shards report.
 
-// withExact adds each AVG once more, with all of its digits.
-func withExact(leaves []leaf) []leaf {
+// withExactAverages appends a full-precision copy of each AVG leaf.
+func withExactAverages(leaves []leaf) []leaf {
 	out := leaves
 	for _, l := range leaves {
 		if f, ok := l.expr.(*parse.FuncCall); ok && isAverage(f) {
@@ -23,56 +22,56 @@ func withExact(leaves []leaf) []leaf {
 
 func isAverage(f *parse.FuncCall) bool { return isAggregate(f) && f.Name == "AVG" }
 
-// use is what is done with an AVG.
-type use uint8
+// avgUsage describes how an expression uses an AVG, which determines the precision that it needs.
+type avgUsage uint8
 
 const (
-	shown    use = iota // also: made a text
-	computed            // all digits count
-	compared            // as it is: MySQL takes all digits, MariaDB those that are shown
-	chosen              // returned by IFNULL and its like to what computes: the other way round
+	avgDisplayed     avgUsage = iota // returned or converted to a string
+	avgComputed                      // used in arithmetic at full precision
+	avgCompared                      // MySQL compares at full precision, MariaDB at display precision
+	avgPassedThrough                 // reaches arithmetic via IFNULL or similar; full precision only on MariaDB
 )
 
-// arithmetic are the operators and functions that take the value of a number, and not its text.
+// arithmetic lists the operators and functions that use a number's value rather than its text.
 var arithmetic = map[string]bool{
 	"+": true, "-": true, "*": true, "/": true, "%": true, "DIV": true, "MOD": true,
 	"ROUND": true, "TRUNCATE": true, "FLOOR": true, "CEIL": true, "CEILING": true, "ABS": true, "SIGN": true, "FORMAT": true,
 	"GREATEST": true, "LEAST": true, "SQRT": true, "POW": true, "POWER": true, "EXP": true, "LN": true, "LOG": true, "LOG2": true, "LOG10": true,
 }
 
-// choices are functions that return one of their arguments.
-var choices = map[string]bool{"IFNULL": true, "COALESCE": true, "IF": true, "NULLIF": true}
+// passThroughFuncs lists the functions that return one of their arguments.
+var passThroughFuncs = map[string]bool{"IFNULL": true, "COALESCE": true, "IF": true, "NULLIF": true}
 
-// comparisons are the operators that compare.
+// comparisons lists the comparison operators.
 var comparisons = map[string]bool{"=": true, "<=>": true, "<": true, ">": true, "<=": true, ">=": true, "<>": true, "!=": true}
 
-// digits finds what is done with each AVG of an expression, and has what is computed with them rounded.
-func (g *grouper) digits(ed *editor, e parse.Expr) map[parse.Expr]use {
-	out := map[parse.Expr]use{}
-	var look func(e parse.Expr, u use)
-	look = func(e parse.Expr, u use) {
-		inside, round := shown, false
+// classifyAverages returns the usage of each AVG in e. It also adds edits that round the results of arithmetic on those averages.
+func (g *grouper) classifyAverages(ed *editor, e parse.Expr) map[parse.Expr]avgUsage {
+	out := map[parse.Expr]avgUsage{}
+	var visit func(e parse.Expr, u avgUsage)
+	visit = func(e parse.Expr, u avgUsage) {
+		inside, round := avgDisplayed, false
 		switch x := e.(type) {
 		case *parse.Paren:
 			inside = u
 		case *parse.Binary:
 			switch {
 			case arithmetic[strings.ToUpper(x.Op)]:
-				inside, round = computed, u != computed
+				inside, round = avgComputed, u != avgComputed
 			case comparisons[x.Op]:
-				inside = compared
+				inside = avgCompared
 			}
 		case *parse.Unary:
 			if x.Op == "-" {
-				inside, round = computed, u != computed
+				inside, round = avgComputed, u != avgComputed
 			}
 		case *parse.Between:
-			inside = computed
+			inside = avgComputed
 		case *parse.InExpr:
-			inside = compared
+			inside = avgCompared
 		case *parse.CaseExpr:
-			if u == computed || u == chosen {
-				inside = chosen
+			if u == avgComputed || u == avgPassedThrough {
+				inside = avgPassedThrough
 			}
 		case *parse.FuncCall:
 			switch {
@@ -82,9 +81,9 @@ func (g *grouper) digits(ed *editor, e parse.Expr) map[parse.Expr]use {
 			case isAggregate(x):
 				return
 			case arithmetic[x.Name]:
-				inside, round = computed, u != computed
-			case choices[x.Name] && (u == computed || u == chosen):
-				inside = chosen
+				inside, round = avgComputed, u != avgComputed
+			case passThroughFuncs[x.Name] && (u == avgComputed || u == avgPassedThrough):
+				inside = avgPassedThrough
 			}
 		}
 		known := len(out)
@@ -93,25 +92,25 @@ func (g *grouper) digits(ed *editor, e parse.Expr) map[parse.Expr]use {
 				return true
 			}
 			if c, ok := n.(parse.Expr); ok {
-				look(c, inside)
+				visit(c, inside)
 				return false
 			}
 			return true
 		})
-		if round && len(out) > known && !g.aliased(e) {
+		if round && len(out) > known && !g.usesAlias(e) {
 			n := len(g.scales)
-			g.scales = append(g.scales, g.hide(g.text(e)))
+			g.scales = append(g.scales, g.addHidden(g.text(e)))
 			at := e.Range()
-			ed.put(parse.Span{Start: at.Start, End: at.Start}, piece{kind: pieceRound, slot: n})
-			ed.put(parse.Span{Start: at.End, End: at.End}, piece{kind: pieceRounded, slot: n})
+			ed.put(parse.Span{Start: at.Start, End: at.Start}, piece{kind: pieceRoundStart, slot: n})
+			ed.put(parse.Span{Start: at.End, End: at.End}, piece{kind: pieceRoundEnd, slot: n})
 		}
 	}
-	look(e, shown)
+	visit(e, avgDisplayed)
 	return out
 }
 
-// aliased reports whether an expression uses names that only the select list gives: shards can't be asked for it as a column.
-func (g *grouper) aliased(e parse.Expr) bool {
+// usesAlias reports whether e refers to a select list alias. Such an expression cannot be added to the shards' select list.
+func (g *grouper) usesAlias(e parse.Expr) bool {
 	found := false
 	parse.Walk(e, func(n parse.Node) bool {
 		c, ok := n.(*parse.ColumnRef)
@@ -121,21 +120,21 @@ func (g *grouper) aliased(e parse.Expr) bool {
 	return found
 }
 
-// column is how the finishing statement names a leaf.
-func column(leaves []leaf, n int, u use) piece {
+// leafColumn returns the reference to leaf n in the final query, at the precision that u requires.
+func leafColumn(leaves []leaf, n int, u avgUsage) piece {
 	name := func(n int) string { return fmt.Sprintf("%s.c%d", FinishName, n) }
-	if u != shown {
+	if u != avgDisplayed {
 		for i, l := range leaves {
 			if !l.exact || l.expr != leaves[n].expr {
 				continue
 			}
 			switch u {
-			case computed:
+			case avgComputed:
 				return piece{kind: pieceFixed, fixed: name(i)}
-			case chosen:
-				return piece{kind: pieceFamily, texts: []*Text{FixedText(name(n)), FixedText(name(i))}}
+			case avgPassedThrough:
+				return piece{kind: pieceFlavor, texts: []*Text{FixedText(name(n)), FixedText(name(i))}}
 			}
-			return piece{kind: pieceFamily, texts: []*Text{FixedText(name(i)), FixedText(name(n))}}
+			return piece{kind: pieceFlavor, texts: []*Text{FixedText(name(i)), FixedText(name(n))}}
 		}
 	}
 	return piece{kind: pieceFixed, fixed: name(n)}

@@ -13,7 +13,7 @@ func (b *builder) statement(stmt parse.Statement) (*Plan, error) {
 		return p, err
 	}
 	if b.env.ForcedShard != "" {
-		return b.forced(stmt), nil
+		return b.targetedShardPlan(stmt), nil
 	}
 	switch x := stmt.(type) {
 	case parse.Query:
@@ -38,25 +38,25 @@ func (b *builder) statement(stmt parse.Statement) (*Plan, error) {
 		return b.call(x)
 	case *parse.SetStmt:
 		if x.Body != nil {
-			return b.under(x)
+			return b.setStatement(x)
 		}
 	case *parse.DoStmt:
 		return b.do(x)
 	}
-	return b.anywhere(Other, "a statement of the session"), nil
+	return b.anyShardPlan(Other, "session statement"), nil
 }
 
-// forced sends everything to the shard that the session chose.
-func (b *builder) forced(stmt parse.Statement) *Plan {
+// targetedShardPlan sends the statement to the shard that the session selected with USE.
+func (b *builder) targetedShardPlan(stmt parse.Statement) *Plan {
 	p := &Plan{
-		Class: classOf(stmt), Way: "push", Reason: "the session is bound to one shard",
+		Class: classOf(stmt), Strategy: "push", Reason: "the session is bound to one shard",
 		Fast: &Fast{Keyspace: b.env.Keyspace, Kind: OneShard, Shard: b.env.ForcedShard},
 	}
 	p.Locks = p.Class == Read && locks(stmt)
 	return p
 }
 
-// classOf is the class of a statement that is not looked at closer.
+// classOf classifies a statement by its type, without analyzing it.
 func classOf(stmt parse.Statement) Class {
 	switch x := stmt.(type) {
 	case parse.Query:
@@ -76,29 +76,28 @@ func classOf(stmt parse.Statement) Class {
 	return Other
 }
 
-// anywhere sends the statement to one shard of the session's keyspace, or of any.
-func (b *builder) anywhere(c Class, reason string) *Plan {
+// anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if none is selected.
+func (b *builder) anyShardPlan(c Class, reason string) *Plan {
 	ks := b.env.Keyspace
 	if isSystemSchema(ks) {
 		ks = ""
 	}
-	return &Plan{Class: c, Fast: b.anyShard(ks), Way: "push", Reason: reason}
+	return &Plan{Class: c, Fast: b.anyShard(ks), Strategy: "push", Reason: reason}
 }
 
-// push is a plan that sends the whole statement to one shard.
-func (b *builder) push(c Class, v *verdict, rewrite *Text) *Plan {
+// push returns a plan that pushes the whole statement down to one shard.
+func (b *builder) push(c Class, v *routing, rewrite *Text) *Plan {
 	f := *v.fast
 	f.Rewrite = rewrite
-	return &Plan{Class: c, Fast: &f, Guards: b.guards, Way: "push", Reason: v.reason}
+	return &Plan{Class: c, Fast: &f, Guards: b.guards, Strategy: "push", Reason: v.reason}
 }
 
-// qualify collects the edits that every text needs: names of tables that the servers would not find under the name
-// that the client wrote.
-func (b *builder) qualify(stmt parse.Node, insts []*inst) *editor {
+// qualify returns the edits that every shard query needs. They rewrite table names that the server would not resolve as the client wrote them.
+func (b *builder) qualify(stmt parse.Node, relations []*relation) *editor {
 	e := &editor{b: b}
-	renamed := map[string]*inst{}
-	for _, i := range insts {
-		if i.kind == instSystem && i.ref != nil && i.ref.Table.Schema.Name == "" {
+	renamed := map[string]*relation{}
+	for _, i := range relations {
+		if i.kind == relSystem && i.ref != nil && i.ref.Table.Schema.Name == "" {
 			e.insert(i.ref.Table.Start, quoteName(b.env.Keyspace)+".")
 		}
 		if i.ref == nil || i.table == nil {
@@ -134,18 +133,18 @@ func (b *builder) qualify(stmt parse.Node, insts []*inst) *editor {
 	return e
 }
 
-// rewrite compiles the edits of a whole statement; nil when there are none.
+// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent unchanged.
 func (e *editor) rewrite(within parse.Span) *Text {
-	if len(e.edits) == 0 && e.b.part.End == 0 {
+	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
 		return nil
 	}
 	return e.compile(within)
 }
 
-// whole is the span of the statement that is planned.
-func (b *builder) whole() parse.Span {
-	if b.part.End > 0 {
-		return b.part
+// statementSpan returns the span of the statement being planned.
+func (b *builder) statementSpan() parse.Span {
+	if b.subSpan.End > 0 {
+		return b.subSpan
 	}
 	return parse.Span{Start: 0, End: len(b.src)}
 }
@@ -176,13 +175,13 @@ func (b *builder) query(q parse.Query) (*Plan, error) {
 		p.Class = Read
 		return p, nil
 	}
-	v, err := b.decideQuery(a, q)
+	v, err := b.routeQuery(a, q)
 	if err != nil {
 		return nil, err
 	}
-	ed := b.qualify(q, a.insts)
+	ed := b.qualify(q, a.relations)
 	if v.fast != nil {
-		p := b.push(Read, v, ed.rewrite(b.whole()))
+		p := b.push(Read, v, ed.rewrite(b.statementSpan()))
 		p.Locks = lock
 		return p, nil
 	}
@@ -211,8 +210,8 @@ func markLock(o Op, lock bool) {
 	}
 }
 
-// decideQuery finds the shards of a query; a set operation over shards is judged arm by arm.
-func (b *builder) decideQuery(a *analysis, q parse.Query) (*verdict, error) {
+// routeQuery determines the shards for a query. Each arm of a multi-shard set operation is checked separately.
+func (b *builder) routeQuery(a *analysis, q parse.Query) (*routing, error) {
 	sharded, v, err := a.keyspaces()
 	if err != nil {
 		return nil, err
@@ -221,11 +220,11 @@ func (b *builder) decideQuery(a *analysis, q parse.Query) (*verdict, error) {
 		return v, nil
 	}
 	if a.top != nil {
-		return a.decide()
+		return a.route()
 	}
-	if f := a.single(sharded); f != nil {
+	if f := a.singleDestination(sharded); f != nil {
 		f.Keyspace = sharded[0].table.Keyspace.Name
-		return &verdict{keyspace: f.Keyspace, fast: f, reason: "all tables are bound to one value"}, nil
+		return &routing{keyspace: f.Keyspace, fast: f, reason: "all tables are bound to one value"}, nil
 	}
-	return b.decideArms(a, q)
+	return b.routeSetOperation(a, q)
 }

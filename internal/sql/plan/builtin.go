@@ -6,14 +6,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// isStored reports whether a call is of a function that the servers do not have built in. One that is missing from the lists costs the
-// connection a reset after each use; with one too many, what a user's function of that name sets reaches other clients.
+// isStored reports whether f calls a function that is not built into the server. If a built-in is missing from the lists, each use causes an unnecessary connection reset. If a name is listed wrongly, session state set by a stored function of that name leaks to other clients.
 func isStored(f *parse.FuncCall, mode parse.Mode) bool {
 	return f.Schema.Name != "" || !builtin[mode.MariaDB][f.Name] && !strings.Contains(f.Name, " ") // as in NEXT VALUE FOR
 }
 
-// builtin are the functions of MariaDB (true) and MySQL, and the words that are followed by a parenthesis in expressions: those whose call without arguments is anything
-// but error 1305. Where not all versions have a function, and people are likely to have made their own, it is left out: DISTANCE, TO_DATE, TRUNC, UUID_V7.
+// builtin contains the built-in functions of MariaDB (key true) and MySQL (key false), and the keywords that can precede a parenthesis in an expression. A name qualifies if calling it without arguments does not return error 1305. Functions that only some versions have, and that users are likely to define themselves, are omitted: DISTANCE, TO_DATE, TRUNC and UUID_V7.
 var builtin = map[bool]map[string]bool{false: nameSet(builtinNames + mysqlNames), true: nameSet(builtinNames + mariadbNames)}
 
 func nameSet(list string) map[string]bool {

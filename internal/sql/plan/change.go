@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// change is what UPDATE and DELETE have in common.
-type change struct {
+// dmlPlanner contains the planning state shared by UPDATE and DELETE.
+type dmlPlanner struct {
 	b       *builder
 	stmt    parse.Statement
 	verb    string
@@ -22,13 +22,13 @@ type change struct {
 	returns []parse.SelectItem
 	a       *analysis
 	sc      *scope
-	targets []*inst // tables whose rows change
+	targets []*relation // tables whose rows change
 }
 
 // update plans UPDATE.
 func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
-	c := &change{b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
-	if err := c.analyse(x.With, x.Tables); err != nil {
+	c := &dmlPlanner{b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
+	if err := c.analyze(x.With, x.Tables); err != nil {
 		return nil, err
 	}
 	for _, s := range x.Set {
@@ -36,11 +36,11 @@ func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
 			return nil, err
 		}
 		i := c.sc.owner(&s.Column)
-		if i == nil && len(c.sc.insts) > 0 {
-			i = c.sc.insts[0]
+		if i == nil && len(c.sc.relations) > 0 {
+			i = c.sc.relations[0]
 		}
-		c.target(i)
-		if err := c.keyChange(i, s); err != nil {
+		c.addTarget(i)
+		if err := c.checkVindexUpdate(i, s); err != nil {
 			return nil, err
 		}
 	}
@@ -49,30 +49,30 @@ func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
 
 // delete plans DELETE.
 func (b *builder) delete(x *parse.DeleteStmt) (*Plan, error) {
-	c := &change{b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
-	if err := c.analyse(x.With, x.From); err != nil {
+	c := &dmlPlanner{b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
+	if err := c.analyze(x.With, x.From); err != nil {
 		return nil, err
 	}
 	for _, t := range x.Targets {
 		found := false
-		for _, i := range c.sc.insts {
+		for _, i := range c.sc.relations {
 			if i.name == t.Name.Name {
-				c.target(i)
+				c.addTarget(i)
 				found = true
 			}
 		}
-		if !found && !x.Multi && len(c.sc.insts) > 0 {
-			c.target(c.sc.insts[0])
+		if !found && !x.Multi && len(c.sc.relations) > 0 {
+			c.addTarget(c.sc.relations[0])
 		}
 	}
-	if len(c.targets) == 0 && len(c.sc.insts) > 0 {
-		c.target(c.sc.insts[0])
+	if len(c.targets) == 0 && len(c.sc.relations) > 0 {
+		c.addTarget(c.sc.relations[0])
 	}
 	return c.plan(nil)
 }
 
-// analyse reads the tables and the condition.
-func (c *change) analyse(with *parse.With, tables []parse.TableExpr) error {
+// analyze analyzes the tables and the WHERE clause.
+func (c *dmlPlanner) analyze(with *parse.With, tables []parse.TableExpr) error {
 	if c.b.env.Replica {
 		return errcode.New(errcode.NotOnReplica, c.verb)
 	}
@@ -92,7 +92,7 @@ func (c *change) analyse(with *parse.With, tables []parse.TableExpr) error {
 	return nil
 }
 
-func (c *change) target(i *inst) {
+func (c *dmlPlanner) addTarget(i *relation) {
 	for _, t := range c.targets {
 		if t == i {
 			return
@@ -103,9 +103,9 @@ func (c *change) target(i *inst) {
 	}
 }
 
-// keyChange refuses to change a column that decides the shard of the row, unless it keeps its value.
-func (c *change) keyChange(i *inst, s parse.Assignment) error {
-	if i == nil || i.kind != instSharded || keepsColumn(s) {
+// checkVindexUpdate rejects an assignment to a vindex column unless the value stays the same. Owned lookup vindexes are exempt.
+func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
+	if i == nil || i.kind != relSharded || isSelfAssignment(s) {
 		return nil
 	}
 	for _, cv := range i.table.ColumnVindexes {
@@ -131,46 +131,46 @@ func (c *change) keyChange(i *inst, s parse.Assignment) error {
 	return nil
 }
 
-// plan decides where the change runs. set is nil for a DELETE.
-func (c *change) plan(set []parse.Assignment) (*Plan, error) {
+// plan routes the statement. set is nil for a DELETE.
+func (c *dmlPlanner) plan(set []parse.Assignment) (*Plan, error) {
 	for _, t := range c.targets {
-		if copied(t) && t.table != nil {
+		if hasCopies(t) && t.table != nil {
 			return c.reference(t)
 		}
 	}
-	v, err := c.a.decide()
+	v, err := c.a.route()
 	if err != nil {
 		return nil, err
 	}
-	ed := c.b.qualify(c.stmt, c.a.insts)
-	kept, err := c.kept(set)
+	ed := c.b.qualify(c.stmt, c.a.relations)
+	lookups, err := c.affectedLookups(set)
 	if err != nil {
 		return nil, err
 	}
-	if v.fast != nil && len(kept) == 0 {
-		return c.b.push(Write, v, ed.rewrite(c.b.whole())), nil
+	if v.fast != nil && len(lookups) == 0 {
+		return c.b.push(Write, v, ed.rewrite(c.b.statementSpan())), nil
 	}
 	if v.fast != nil {
 		v.dest = destOf(v.fast)
 	}
 	r := &Route{Keyspace: v.keyspace, Dest: v.dest, Write: true}
-	if err := c.scatterable(r); err != nil {
+	if err := c.checkMultiShard(r); err != nil {
 		return nil, err
 	}
 	if in := c.list(r); in != nil {
 		ed.putList(in)
 		r.Split = true
 	}
-	r.Text = ed.compile(c.b.whole())
-	p := &Plan{Class: Write, Root: r, Way: "write", Reason: v.reason}
-	if len(kept) > 0 {
-		p.Root, err = c.keeping(r, kept, set, ed)
-		p.Reason = "lookup rows change with their owner's rows"
+	r.Text = ed.compile(c.b.statementSpan())
+	p := &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}
+	if len(lookups) > 0 {
+		p.Root, err = c.withLookupMaintenance(r, lookups, set, ed)
+		p.Reason = "owned lookup vindexes must be updated"
 	}
 	return p, err
 }
 
-func (c *change) list(r *Route) *parse.InExpr {
+func (c *dmlPlanner) list(r *Route) *parse.InExpr {
 	if r.Dest.Kind != DestIn || r.Dest.Lookup != nil {
 		return nil
 	}
@@ -193,8 +193,8 @@ func destOf(f *Fast) Dest {
 	return Dest{Kind: DestAny}
 }
 
-// scatterable refuses what has no meaning shard by shard.
-func (c *change) scatterable(r *Route) error {
+// checkMultiShard rejects statements that cannot run independently on several shards.
+func (c *dmlPlanner) checkMultiShard(r *Route) error {
 	one := r.Dest.Kind == DestPinned || r.Dest.Kind == DestOneShard || r.Dest.Kind == DestAny ||
 		r.Dest.Kind == DestValue && r.Dest.Vindex.Unique()
 	if one {
@@ -204,7 +204,7 @@ func (c *change) scatterable(r *Route) error {
 		return errcode.New(errcode.CrossShardLimit, c.verb)
 	}
 	if len(c.returns) > 0 {
-		return errcode.New(errcode.Unsupported, c.verb+" ... RETURNING over several shards", "name the sharding key in the WHERE clause")
+		return errcode.New(errcode.Unsupported, c.verb+" ... RETURNING across shards", "filter on the sharding key in the WHERE clause")
 	}
 	if c.b.env.SafeUpdates && r.Dest.Kind == DestAll && c.where == nil {
 		return errcode.New(errcode.UnsafeUpdate)
@@ -212,32 +212,32 @@ func (c *change) scatterable(r *Route) error {
 	return nil
 }
 
-// reference changes a reference table in all of its places.
-func (c *change) reference(t *inst) (*Plan, error) {
-	if hasData(without(c.a.insts, t)) {
-		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table by a table that is not one", "select the rows first and name them by key")
+// reference plans a change to every copy of a reference table.
+func (c *dmlPlanner) reference(t *relation) (*Plan, error) {
+	if hasShardSpecificRows(without(c.a.relations, t)) {
+		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table using a non-reference table", "select the rows first and identify them by key")
 	}
-	return c.b.everywhere(t, c.stmt, c.a.insts)
+	return c.b.writeAllCopies(t, c.stmt, c.a.relations)
 }
 
-// kept lists the lookup vindexes whose rows the change has to maintain.
-func (c *change) kept(set []parse.Assignment) ([]vschema.ColumnVindex, error) {
+// affectedLookups returns the owned lookup vindexes that the statement must maintain.
+func (c *dmlPlanner) affectedLookups(set []parse.Assignment) ([]vschema.ColumnVindex, error) {
 	var out []vschema.ColumnVindex
 	for _, t := range c.targets {
 		if t.table == nil {
 			continue
 		}
-		for _, cv := range owned(t.table) {
+		for _, cv := range ownedLookups(t.table) {
 			if set == nil || assigns(set, cv.Columns) {
 				out = append(out, cv)
 			}
 		}
 	}
-	if len(out) > 0 && (len(c.sc.insts) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
+	if len(out) > 0 && (len(c.sc.relations) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
 		return nil, errcode.New(errcode.Unsupported, c.verb+" with joins, LIMIT or RETURNING of a table that owns lookup vindexes",
-			"name the rows by key in the WHERE clause")
+			"identify the rows by key in the WHERE clause")
 	}
-	return out, computedOnce(set, out)
+	return out, checkLookupAssignments(set, out)
 }
 
 func assigns(set []parse.Assignment, columns []string) bool {
@@ -251,7 +251,7 @@ func assigns(set []parse.Assignment, columns []string) bool {
 	return false
 }
 
-// newValue is the expression that a column is set to; nil when it keeps its value.
+// newValue returns the expression assigned to column, or nil if the column is not assigned.
 func newValue(set []parse.Assignment, column string, ed *editor) *Text {
 	var out *Text
 	for _, s := range set {
@@ -262,54 +262,53 @@ func newValue(set []parse.Assignment, column string, ed *editor) *Text {
 	return out
 }
 
-// computedOnce refuses new values of lookup columns that the statement would not compute as the SELECT before it does: the
-// lookup rows would lead to other values than the rows have.
-func computedOnce(set []parse.Assignment, kept []vschema.ColumnVindex) error {
+// checkLookupAssignments rejects new values for lookup columns that the preliminary SELECT and the UPDATE could evaluate differently. The lookup rows would then not match the owner rows.
+func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVindex) error {
 	for n, s := range set {
-		if !slices.ContainsFunc(kept, func(cv vschema.ColumnVindex) bool { return cv.Index(s.Column.Name.Name) >= 0 }) {
+		if !slices.ContainsFunc(lookups, func(cv vschema.ColumnVindex) bool { return cv.Index(s.Column.Name.Name) >= 0 }) {
 			continue
 		}
-		why := ""
+		reason := ""
 		parse.Walk(s.Value, func(x parse.Node) bool {
 			switch x := x.(type) {
 			case *parse.FuncCall:
-				if unrepeatableCall(x) || x.Schema.Name != "" {
-					why = x.Name + "()"
+				if isNondeterministic(x) || x.Schema.Name != "" {
+					reason = x.Name + "()"
 				}
 			case *parse.Binary:
 				if x.Op == ":=" {
-					why = "the assignment of a variable"
+					reason = "the assignment of a variable"
 				}
 			case *parse.ColumnRef:
 				if assigns(set[:n], []string{x.Name.Name}) {
-					why = "column " + x.Name.Name + ", which the same SET changes before,"
+					reason = "column " + x.Name.Name + ", which is assigned earlier in the same SET,"
 				}
 			}
-			return why == ""
+			return reason == ""
 		})
-		if why != "" {
-			return errcode.New(errcode.Unsupported, why+" in the new value of "+s.Column.Name.Name+", which has a lookup vindex,",
+		if reason != "" {
+			return errcode.New(errcode.Unsupported, reason+" in the new value of "+s.Column.Name.Name+", which has a lookup vindex,",
 				"select the value first and set it as a constant")
 		}
 	}
 	return nil
 }
 
-// keeping puts the maintenance of lookup rows around the change.
-func (c *change) keeping(r *Route, kept []vschema.ColumnVindex, set []parse.Assignment, ed *editor) (Op, error) {
-	t := c.sc.insts[0]
+// withLookupMaintenance wraps the route in an operator that maintains the lookup rows.
+func (c *dmlPlanner) withLookupMaintenance(r *Route, lookups []vschema.ColumnVindex, set []parse.Assignment, ed *editor) (Op, error) {
+	t := c.sc.relations[0]
 	op := &Change{Route: r, Table: t.table, Delete: set == nil}
 	read := &Text{}
-	lead := "SELECT "
+	sep := "SELECT "
 	column := func(name string) {
-		read.add(piece{kind: pieceFixed, fixed: lead + quoteName(name)})
-		lead = ", "
+		read.add(piece{kind: pieceFixed, fixed: sep + quoteName(name)})
+		sep = ", "
 	}
 	for _, name := range t.table.ColumnVindexes[0].Columns {
 		column(name)
 		op.KeyCols++
 	}
-	for _, cv := range kept {
+	for _, cv := range lookups {
 		lk, ok := cv.Vindex.(vindex.Lookup)
 		if !ok {
 			continue
@@ -327,7 +326,7 @@ func (c *change) keeping(r *Route, kept []vschema.ColumnVindex, set []parse.Assi
 				column(name)
 				continue
 			}
-			read.append(wrap(lead+"(", value, ")"))
+			read.append(wrap(sep+"(", value, ")"))
 		}
 	}
 	read.add(piece{kind: pieceFixed, fixed: " FROM "})

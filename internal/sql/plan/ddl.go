@@ -8,7 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ddl plans schema changes: they go to every shard of the keyspace of their tables.
+// ddl plans a schema change, which runs on every shard of its tables' keyspace.
 func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, x.Verb+" "+x.Object)
@@ -18,7 +18,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 		return nil, err
 	}
 	if !ks.Sharded {
-		return &Plan{Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Way: "push", Reason: "unsharded keyspace"}, nil
+		return &Plan{Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace"}, nil
 	}
 	if x.Query != nil && x.Object == "TABLE" {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT", "create the table, then INSERT ... SELECT")
@@ -26,23 +26,23 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 	if x.Temporary {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE", "choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
 	}
-	text := (&editor{b: b}).compile(b.whole())
+	text := (&editor{b: b}).compile(b.statementSpan())
 	switch x.Verb {
 	case "CHECKSUM":
-		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE", "each shard has its own: choose one with USE `KEYSPACE:SHARD`")
-	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR": // table, operation, type, text
+		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE", "each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
+	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR": // result columns: Table, Op, Msg_type, Msg_text
 		var keys []Key
 		for c := range Column(4) {
 			keys = append(keys, Key{Col: c, Weight: NoColumn, Number: -1})
 		}
 		r := &Route{Keyspace: ks.Name, Dest: Dest{Kind: DestAll}, Text: text, Lock: true}
-		return &Plan{Class: DDL, Root: &Dedup{Input: r, Keys: keys}, NoCache: true, Way: "scatter", Reason: "every shard tells of its part of the table"}, nil
+		return &Plan{Class: DDL, Root: &Dedup{Input: r, Keys: keys}, NoCache: true, Strategy: "scatter", Reason: "each shard reports on its part of the table"}, nil
 	}
-	op := &Broadcast{Keyspace: ks.Name, Text: text, Again: again(x)}
-	return &Plan{Class: DDL, Root: op, NoCache: true, Way: "write", Reason: "a schema change concerns every shard"}, nil
+	op := &Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x)}
+	return &Plan{Class: DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard"}, nil
 }
 
-// ddlKeyspace finds the one keyspace of a schema change.
+// ddlKeyspace returns the keyspace of a schema change. All tables must be in the same keyspace.
 func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 	names := map[string]bool{}
 	for _, t := range x.Tables {
@@ -63,10 +63,10 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 			return nil, errcode.New(errcode.NoSuchKeyspace, name)
 		}
 		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
-			return nil, errcode.New(errcode.Unsupported, x.Verb+" of a table that a routing rule leads to another keyspace", "name it as "+to)
+			return nil, errcode.New(errcode.Unsupported, x.Verb+" of a table that a routing rule redirects to another keyspace", "refer to it as "+to)
 		}
 		names[name] = true
-		b.see(name, t.Name.Name)
+		b.recordTable(name, t.Name.Name)
 	}
 	if len(names) == 0 {
 		if b.env.Keyspace == "" {
@@ -88,20 +88,20 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 	return ks, nil
 }
 
-// again says how a schema change that failed on some shards is brought to its end.
-func again(x *parse.DDLStmt) string {
+// ddlRetryHint returns instructions for completing a schema change that failed on some shards.
+func ddlRetryHint(x *parse.DDLStmt) string {
 	switch {
 	case x.IfExists || x.IfNotExists || x.OrReplace || x.Verb == "TRUNCATE":
-		return "repeat the statement: shards that are done stay as they are"
+		return "repeat the statement: it is safe on the shards where it succeeded"
 	case x.Verb == "CREATE" && x.Object == "TABLE":
 		return "repeat the statement with IF NOT EXISTS"
 	case x.Verb == "DROP" && x.Object != "INDEX":
 		return "repeat the statement with IF EXISTS"
 	}
-	return "remove the cause and run the statement on the shards where it failed: USE `KEYSPACE:SHARD`"
+	return "fix the cause and run the statement on the shards where it failed: USE `KEYSPACE:SHARD`"
 }
 
-// managed plans statements about what the cluster manages and clients don't: databases and accounts. It returns nil for others.
+// managed handles statements about databases and accounts, which the cluster manages instead of SQL clients. It returns nil for other statements.
 func (b *builder) managed(stmt parse.Statement) (*Plan, error) {
 	switch x := stmt.(type) {
 	case *parse.OtherStmt:
@@ -119,25 +119,25 @@ func (b *builder) managed(stmt parse.Statement) (*Plan, error) {
 	return nil, nil
 }
 
-// database plans CREATE and DROP DATABASE as far as they change nothing.
+// database accepts CREATE DATABASE and DROP DATABASE only when they are no-ops.
 func (b *builder) database(x *parse.DDLStmt, name string) (*Plan, error) {
 	const exists, missing = 1007, 1008
-	there := b.keyspace(name) != nil
+	found := b.keyspace(name) != nil
 	note := func(code uint16, text string, affected uint64) (*Plan, error) {
-		return &Plan{Class: DDL, Root: &Note{Code: code, Text: text, Affected: affected}, NoCache: true, Way: "push", Reason: "no server is asked"}, nil
+		return &Plan{Class: DDL, Root: &Note{Code: code, Text: text, Affected: affected}, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
 	}
 	switch {
-	case x.Verb == "CREATE" && there && x.IfNotExists:
+	case x.Verb == "CREATE" && found && x.IfNotExists:
 		affected := uint64(1)
 		if b.env.Mode.MariaDB {
 			affected = 0
 		}
 		return note(exists, "Can't create database '"+name+"'; database exists", affected)
-	case x.Verb == "CREATE" && there && !x.OrReplace:
+	case x.Verb == "CREATE" && found && !x.OrReplace:
 		return nil, errcode.New(errcode.RecordExists, "keyspace", name)
 	case x.Verb == "CREATE":
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace create "+name)
-	case x.Verb == "DROP" && !there && x.IfExists:
+	case x.Verb == "DROP" && !found && x.IfExists:
 		return note(missing, "Can't drop database '"+name+"'; database doesn't exist", 0)
 	case x.Verb == "DROP":
 		return nil, errcode.New(errcode.DatabaseManaged, x.Verb, name, "pelorus keyspace delete "+name)

@@ -11,17 +11,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// verdict is where a statement goes as a whole.
-type verdict struct {
+// routing describes the target shards of a whole statement.
+type routing struct {
 	keyspace string
-	fast     *Fast // one shard
-	dest     Dest  // otherwise: these shards, each with its part of the answer
-	anchor   *inst // the table whose rows decide the shard
+	fast     *Fast     // set for a single shard
+	dest     Dest      // otherwise, the shards that each return part of the result
+	anchor   *relation // the table that determines the shards
 	reason   string
 }
 
-// decide finds the shards of the statement, or says why no set of shards can answer it part by part.
-func (a *analysis) decide() (*verdict, error) {
+// route determines the target shards of the statement. It returns an error if the shards cannot run the statement independently.
+func (a *analysis) route() (*routing, error) {
 	sharded, rest, err := a.keyspaces()
 	if err != nil {
 		return nil, err
@@ -29,8 +29,8 @@ func (a *analysis) decide() (*verdict, error) {
 	if len(sharded) == 0 {
 		return rest, nil
 	}
-	v := &verdict{keyspace: sharded[0].table.Keyspace.Name, anchor: sharded[0]}
-	if f := a.single(sharded); f != nil {
+	v := &routing{keyspace: sharded[0].table.Keyspace.Name, anchor: sharded[0]}
+	if f := a.singleDestination(sharded); f != nil {
 		f.Keyspace = v.keyspace
 		v.fast, v.reason = f, "all tables are bound to one value"
 		if f.Kind == Pinned {
@@ -38,27 +38,27 @@ func (a *analysis) decide() (*verdict, error) {
 		}
 		return v, nil
 	}
-	if err := a.together(v, sharded); err != nil {
+	if err := a.routeColocated(v, sharded); err != nil {
 		return nil, err
 	}
 	return v, nil
 }
 
-// keyspaces sorts the tables by kind. Without sharded ones the verdict is ready.
-func (a *analysis) keyspaces() (sharded []*inst, v *verdict, err error) {
+// keyspaces checks that all tables are in one keyspace and returns the sharded ones. If there are none, it returns the final routing.
+func (a *analysis) keyspaces() (sharded []*relation, v *routing, err error) {
 	names := map[string]bool{}
 	var reference, unsharded string
-	for _, i := range a.insts {
+	for _, i := range a.relations {
 		if i.table == nil {
 			continue
 		}
 		ks := i.table.Keyspace.Name
 		switch i.kind {
-		case instSharded, instPinned:
+		case relSharded, relPinned:
 			sharded = append(sharded, i)
-		case instUnsharded:
+		case relUnsharded:
 			unsharded = ks
-		case instReference:
+		case relReference:
 			reference = ks
 		default:
 			continue
@@ -77,18 +77,18 @@ func (a *analysis) keyspaces() (sharded []*inst, v *verdict, err error) {
 	}
 	switch {
 	case unsharded != "":
-		return nil, &verdict{keyspace: unsharded, fast: &Fast{Keyspace: unsharded, Kind: Unsharded}, reason: "unsharded keyspace"}, nil
+		return nil, &routing{keyspace: unsharded, fast: &Fast{Keyspace: unsharded, Kind: Unsharded}, reason: "unsharded keyspace"}, nil
 	case reference != "":
-		return nil, &verdict{keyspace: reference, fast: &Fast{Keyspace: reference, Kind: AnyShard}, reason: "reference table"}, nil
+		return nil, &routing{keyspace: reference, fast: &Fast{Keyspace: reference, Kind: AnyShard}, reason: "reference table"}, nil
 	}
 	ks := a.b.env.Keyspace
 	if isSystemSchema(ks) {
 		ks = ""
 	}
-	return nil, &verdict{keyspace: ks, fast: a.b.anyShard(ks), reason: "no sharded table"}, nil
+	return nil, &routing{keyspace: ks, fast: a.b.anyShard(ks), reason: "no sharded table"}, nil
 }
 
-// anyShard goes to whichever shard of the keyspace.
+// anyShard returns a destination for an arbitrary shard of the keyspace.
 func (b *builder) anyShard(keyspace string) *Fast {
 	if ks := b.keyspace(keyspace); ks != nil && !ks.Sharded {
 		return &Fast{Keyspace: keyspace, Kind: Unsharded}
@@ -103,11 +103,11 @@ func (b *builder) keyspace(name string) *vschema.Keyspace {
 	return b.env.VSchema.Keyspace(name)
 }
 
-// single returns the one destination to which every table is bound; nil when there is none.
-func (a *analysis) single(sharded []*inst) *Fast {
+// singleDestination returns the destination to which all the tables are bound, or nil if there is none.
+func (a *analysis) singleDestination(sharded []*relation) *Fast {
 	var first *Fast
 	for _, i := range sharded {
-		f := a.bound(i, first)
+		f := a.boundDestination(i, first)
 		if f == nil {
 			return nil
 		}
@@ -118,16 +118,16 @@ func (a *analysis) single(sharded []*inst) *Fast {
 	return first
 }
 
-// bound returns the destination to which the table is bound; the one that equals want when want is set.
-func (a *analysis) bound(i *inst, want *Fast) *Fast {
-	if i.kind == instPinned {
+// boundDestination returns a single-shard destination to which the table is bound, or nil. If want is not nil, the destination must equal it.
+func (a *analysis) boundDestination(i *relation, want *Fast) *Fast {
+	if i.kind == relPinned {
 		if want != nil && (want.Kind != Pinned || string(want.ID) != string(i.table.Pinned)) {
 			return nil
 		}
 		return &Fast{Kind: Pinned, ID: i.table.Pinned}
 	}
 	e := i.block.equalities()
-	for _, v := range i.vcols {
+	for _, v := range i.vindexes {
 		f := fastOf(v, i, e)
 		if f != nil && (want == nil || a.sameFast(f, want)) {
 			return f
@@ -137,7 +137,7 @@ func (a *analysis) bound(i *inst, want *Fast) *Fast {
 }
 
 // fastOf builds the destination of a vindex whose columns all equal constants.
-func fastOf(v vcol, i *inst, e *equalities) *Fast {
+func fastOf(v vindexColumns, i *relation, e *equalities) *Fast {
 	values := make([]ValueRef, len(v.columns))
 	for n, c := range v.columns {
 		val, ok := e.value(colKey{i, c})
@@ -155,7 +155,7 @@ func fastOf(v vcol, i *inst, e *equalities) *Fast {
 	return nil
 }
 
-// sameFast reports whether both go to one shard in any statement that the guards let pass.
+// sameFast reports whether f and want resolve to the same shard. It adds guards so that this remains true when the plan is reused.
 func (a *analysis) sameFast(f, want *Fast) bool {
 	if f.Kind != want.Kind || f.Vindex != want.Vindex || f.Multi != want.Multi {
 		return false
@@ -177,7 +177,7 @@ func (a *analysis) sameFast(f, want *Fast) bool {
 	return true
 }
 
-// refs are the values of a ByValue destination, one per column.
+// refs returns the values of a ByValue destination, one per column.
 func (f *Fast) refs() []ValueRef {
 	if f.Vindex != nil {
 		return []ValueRef{f.Value}
@@ -185,36 +185,36 @@ func (f *Fast) refs() []ValueRef {
 	return f.Values
 }
 
-// together checks that rows which meet are always on one shard, and finds the shards.
-func (a *analysis) together(v *verdict, sharded []*inst) error {
+// routeColocated checks that joined rows are always on the same shard, and determines the target shards.
+func (a *analysis) routeColocated(v *routing, sharded []*relation) error {
 	if a.top == nil {
-		return errcode.New(errcode.Unsupported, "a set operation over several shards", "run its parts one by one, or bind all tables to one sharding key")
+		return errcode.New(errcode.Unsupported, "a set operation across shards", "run its queries separately, or filter all tables on the same sharding key value")
 	}
-	var tops []*inst
-	for _, i := range a.top.insts {
-		if i.kind == instSharded || i.kind == instDerived || i.kind == instPinned {
+	var tops []*relation
+	for _, i := range a.top.relations {
+		if i.kind == relSharded || i.kind == relDerived || i.kind == relPinned {
 			tops = append(tops, i)
 		}
 	}
 	if len(tops) == 0 {
-		return a.apart(sharded[0])
+		return a.crossShardError(sharded[0])
 	}
 	v.anchor = tops[0]
-	connected := []*inst{tops[0]}
-	pending := make([]*inst, 0, len(a.insts))
-	for _, i := range a.insts {
+	connected := []*relation{tops[0]}
+	pending := make([]*relation, 0, len(a.relations))
+	for _, i := range a.relations {
 		switch {
 		case i == tops[0]:
-		case i.kind == instOpaque:
-			return a.apart(i)
-		case i.kind == instSharded || i.kind == instDerived || i.kind == instPinned:
+		case i.kind == relOpaque:
+			return a.crossShardError(i)
+		case i.kind == relSharded || i.kind == relDerived || i.kind == relPinned:
 			pending = append(pending, i)
 		}
 	}
 	for progress := true; progress && len(pending) > 0; {
 		progress = false
 		for n := 0; n < len(pending); n++ {
-			if a.connects(pending[n], connected) {
+			if a.isColocated(pending[n], connected) {
 				connected = append(connected, pending[n])
 				pending = slices.Delete(pending, n, n+1)
 				progress = true
@@ -223,42 +223,42 @@ func (a *analysis) together(v *verdict, sharded []*inst) error {
 		}
 	}
 	if len(pending) > 0 {
-		return a.apart(pending[0])
+		return a.crossShardError(pending[0])
 	}
 	v.dest = a.destination(tops, connected)
-	v.reason = "the tables' rows meet on their shards"
+	v.reason = "the joined rows are co-located"
 	if len(connected) == 1 {
-		v.reason = "rows of several shards"
+		v.reason = "the rows are on several shards"
 	}
 	return nil
 }
 
-// connects reports whether i's rows are on the shard of the rows of a connected table that they meet.
-func (a *analysis) connects(i *inst, connected []*inst) bool {
+// isColocated reports whether the rows of i are on the same shard as the matching rows of some relation in connected.
+func (a *analysis) isColocated(i *relation, connected []*relation) bool {
 	e := i.block.equalities()
 	for _, c := range connected {
 		if i.block.within(c.block) && a.b.sameShard(i, c, e) {
 			return true
 		}
-		// The other way round: what a derived table is made of connects it to the rest.
-		if c.block.within(i.block) && c.block != i.block && a.b.sameShard(i, c, c.block.equalities()) && i.kind == instDerived {
+		// In the other direction, a derived table is co-located if one of its underlying tables is.
+		if c.block.within(i.block) && c.block != i.block && a.b.sameShard(i, c, c.block.equalities()) && i.kind == relDerived {
 			return true
 		}
 	}
 	return false
 }
 
-// apart is the error for a table whose rows may be elsewhere.
-func (a *analysis) apart(i *inst) error {
-	if i.block != nil && i.block.sub || i.kind == instOpaque {
-		place := i.name
-		if i.block != nil && i.block.place != "" {
-			place = i.block.place
+// crossShardError returns the error for a table that is not co-located with the others.
+func (a *analysis) crossShardError(i *relation) error {
+	if i.block != nil && i.block.sub || i.kind == relOpaque {
+		location := i.name
+		if i.block != nil && i.block.location != "" {
+			location = i.block.location
 		}
-		return errcode.New(errcode.CrossShardSubquery, place)
+		return errcode.New(errcode.CrossShardSubquery, location)
 	}
 	var names []string
-	for _, x := range a.top.insts {
+	for _, x := range a.top.relations {
 		names = append(names, x.name)
 	}
 	if !slices.Contains(names, i.name) {
@@ -267,14 +267,14 @@ func (a *analysis) apart(i *inst) error {
 	return errcode.New(errcode.CrossShardJoin, strings.Join(names, ", "))
 }
 
-// destination narrows the shards by the constants that bind the tables.
-func (a *analysis) destination(tops, connected []*inst) Dest {
+// destination narrows the set of shards using constant predicates on vindex columns.
+func (a *analysis) destination(tops, connected []*relation) Dest {
 	for _, i := range connected {
-		if i.block != a.top || i.kind == instPinned {
+		if i.block != a.top || i.kind == relPinned {
 			continue
 		}
 		e := i.block.equalities()
-		for _, v := range i.vcols {
+		for _, v := range i.vindexes {
 			if f := fastOf(v, i, e); f != nil {
 				return Dest{Kind: DestValue, Vindex: v.vindex, Values: f.refs()}
 			}
@@ -293,14 +293,14 @@ func (a *analysis) destination(tops, connected []*inst) Dest {
 			return d
 		}
 	}
-	if tops[0].kind == instPinned {
+	if tops[0].kind == relPinned {
 		return Dest{Kind: DestPinned, ID: tops[0].table.Pinned}
 	}
 	return Dest{Kind: DestAll}
 }
 
 // lookup finds a lookup vindex whose column is bound.
-func (a *analysis) lookup(i *inst) (Dest, bool) {
+func (a *analysis) lookup(i *relation) (Dest, bool) {
 	if i.table == nil {
 		return Dest{}, false
 	}
@@ -321,7 +321,7 @@ func (a *analysis) lookup(i *inst) (Dest, bool) {
 	return Dest{}, false
 }
 
-// tableNames are the tables that were found, sorted.
+// tableNames returns the sorted names of the tables that the statement uses.
 func (b *builder) tableNames() []string {
 	var out []string
 	for n := range sortedKeys(b.seen) {

@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// Explain prints the plan for people, one line per node, two blanks per level.
+// Explain formats the plan for display, with one line per node and two spaces of indentation per level.
 func (p *Plan) Explain() string {
 	var s strings.Builder
-	fmt.Fprintf(&s, "%s: %s (%s)\n", p.Class, p.Way, p.Reason)
+	fmt.Fprintf(&s, "%s: %s (%s)\n", p.Class, p.Strategy, p.Reason)
 	if len(p.Tables) > 0 {
 		fmt.Fprintf(&s, "tables: %s\n", strings.Join(p.Tables, ", "))
 	}
@@ -23,7 +23,7 @@ func (p *Plan) Explain() string {
 		for _, g := range p.Guards {
 			texts = append(texts, fmt.Sprintf("literal %d is %s", g.Slot+1, g.Text))
 		}
-		fmt.Fprintf(&s, "holds while %s\n", strings.Join(texts, ", "))
+		fmt.Fprintf(&s, "reusable while %s\n", strings.Join(texts, ", "))
 	}
 	return s.String()
 }
@@ -65,7 +65,7 @@ func vindexName(f *Fast) string {
 	return f.Multi.Name()
 }
 
-// refNames prints where values stand.
+// refNames formats a list of value references.
 func refNames(refs []ValueRef) string {
 	names := make([]string, 0, len(refs))
 	for _, r := range refs {
@@ -95,8 +95,8 @@ func (d *Dest) String() string {
 		return fmt.Sprintf("keyspace id %x", d.ID)
 	case DestOneShard:
 		return "shard " + d.Shard
-	case DestHeads:
-		return "one shard of each of " + strings.Join(d.Heads, ", ")
+	case DestEachKeyspace:
+		return "one shard of each of " + strings.Join(d.Keyspaces, ", ")
 	}
 	how := "by "
 	if d.Kind == DestIn {
@@ -113,7 +113,7 @@ func (r *Route) line() string {
 	for _, f := range []struct {
 		on   bool
 		name string
-	}{{r.Write, " write"}, {r.Lock, " lock"}, {r.Split, " split"}, {r.FirstOK, " same-on-each"}} {
+	}{{r.Write, " write"}, {r.Lock, " lock"}, {r.Split, " split"}, {r.CountOnce, " same-on-each"}} {
 		if f.on {
 			flags += f.name
 		}
@@ -204,7 +204,7 @@ func (c *Change) line() string {
 	if c.Delete {
 		verb = "Delete"
 	}
-	out := verb + " " + c.Table.String() + " keeping"
+	out := verb + " " + c.Table.String() + " maintaining"
 	for _, o := range c.Owned {
 		out += " " + o.Table.String()
 	}

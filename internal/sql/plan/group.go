@@ -7,16 +7,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// grouper builds the plan of a SELECT whose groups have rows on several shards: the shards send partial values.
+// grouper plans a SELECT whose groups span several shards. The shards return partial aggregates.
 type grouper struct {
 	*merger
-	aggs     []pendingAgg
-	extra    []*Text // expressions that the shards group by besides those of the statement
-	distinct bool    // there is an aggregate with DISTINCT
-	scales   []int   // of the finishing statement: hidden expressions whose digits are asked for
+	aggs         []pendingAgg
+	extraGroupBy []*Text // expressions added to the shards' GROUP BY
+	distinct     bool    // there is an aggregate with DISTINCT
+	scales       []int   // hidden expressions whose scale the final query needs
 }
 
-// pendingAgg is an Agg before hidden columns are numbered; -1 is none.
+// pendingAgg is an Agg whose hidden columns are not numbered yet. An index of -1 means absent.
 type pendingAgg struct {
 	kind               AggKind
 	item, hidden       int
@@ -25,7 +25,7 @@ type pendingAgg struct {
 	exact              bool
 }
 
-// mergeKinds are the aggregates that can be made from partial values.
+// mergeKinds lists the aggregates that can be computed from partial results.
 var mergeKinds = map[string]AggKind{
 	"COUNT": AggCount, "SUM": AggSum, "MIN": AggMin, "MAX": AggMax, "AVG": AggAvg,
 	"GROUP_CONCAT": AggConcat, "BIT_AND": AggBitAnd, "BIT_OR": AggBitOr, "BIT_XOR": AggBitXor,
@@ -35,17 +35,16 @@ var mergeKinds = map[string]AggKind{
 func (m *merger) grouped() (*Plan, error) {
 	g := &grouper{merger: m}
 	if m.star {
-		return nil, errcode.New(errcode.Unsupported, "SELECT * with grouping over several shards", "name the columns")
+		return nil, errcode.New(errcode.Unsupported, "SELECT * with grouping across shards", "list the columns explicitly")
 	}
-	if g.simple() {
-		return g.direct()
+	if g.canMergeDirectly() {
+		return g.directPlan()
 	}
-	return g.finished()
+	return g.finishPlan()
 }
 
-// simple reports whether the gateway itself can make the answer: each item is an aggregate or has none inside, and
-// the order is by items or grouping expressions.
-func (g *grouper) simple() bool {
+// canMergeDirectly reports whether the gateway can compute the result itself. Each select item must be a bare aggregate or contain none, and ORDER BY may use only select items and grouping expressions.
+func (g *grouper) canMergeDirectly() bool {
 	if g.sel.Having != nil || g.sel.Distinct {
 		return false
 	}
@@ -68,7 +67,7 @@ func (g *grouper) simple() bool {
 	return true
 }
 
-// groupIndex returns the key of GROUP BY that is written like the expression; -1 for none.
+// groupIndex returns the index of the GROUP BY key that matches e, or -1.
 func (g *grouper) groupIndex(e parse.Expr) int {
 	for i, k := range g.sel.GroupBy {
 		if g.b.same(g.b.groupExpr(g.sel, k.Expr), e) {
@@ -78,8 +77,8 @@ func (g *grouper) groupIndex(e parse.Expr) int {
 	return -1
 }
 
-// direct plans the merge of the select items themselves.
-func (g *grouper) direct() (*Plan, error) {
+// directPlan builds a plan in which the gateway merges the select items directly.
+func (g *grouper) directPlan() (*Plan, error) {
 	for i, it := range g.sel.Items {
 		if err := g.aggregate(it.Expr, i); err != nil {
 			return nil, err
@@ -114,16 +113,16 @@ func (g *grouper) direct() (*Plan, error) {
 	return g.plan(root, "merge", "groups have rows on several shards"), nil
 }
 
-// strip leaves a clause out of the shards' text.
+// strip removes a clause from the shard query.
 func (g *grouper) strip(s parse.Span) {
 	if s.End > s.Start {
 		g.ed.replace(s, "")
 	}
 }
 
-// group compiles the route and puts the Group over it.
+// group compiles the route and wraps it in a Group.
 func (g *grouper) group(keys []sortKey) (Op, int) {
-	g.groupMore()
+	g.extendGroupBy()
 	r := g.route()
 	op := &Group{Input: r, Keys: g.keys(keys), Scalar: len(g.sel.GroupBy) == 0}
 	for _, p := range g.aggs {
@@ -143,23 +142,23 @@ func (g *grouper) optional(n int) Column {
 	return g.col(n)
 }
 
-// groupMore lets the shards group by the arguments of DISTINCT aggregates too.
-func (g *grouper) groupMore() {
-	if len(g.extra) == 0 {
+// extendGroupBy adds the arguments of DISTINCT aggregates to the shards' GROUP BY.
+func (g *grouper) extendGroupBy() {
+	if len(g.extraGroupBy) == 0 {
 		return
 	}
-	at, lead := g.sel.GroupBySpan.End, ", "
+	at, sep := g.sel.GroupBySpan.End, ", "
 	if len(g.sel.GroupBy) == 0 {
-		at, lead = g.afterWhere(), " GROUP BY "
+		at, sep = g.afterWhere(), " GROUP BY "
 	}
-	for _, t := range g.extra {
-		g.ed.insert(at, lead)
+	for _, t := range g.extraGroupBy {
+		g.ed.insert(at, sep)
 		g.ed.put(parse.Span{Start: at, End: at}, t.pieces...)
-		lead = ", "
+		sep = ", "
 	}
 }
 
-// afterWhere is where a GROUP BY can be inserted.
+// afterWhere returns the offset at which a GROUP BY clause can be inserted.
 func (g *grouper) afterWhere() int {
 	switch {
 	case g.sel.WhereSpan.End > g.sel.WhereSpan.Start:
@@ -170,11 +169,10 @@ func (g *grouper) afterWhere() int {
 	return g.sel.ItemsEnd
 }
 
-// moreDigits makes a server show digits of a sum of quotients that it has but would round away: partial sums that
-// are each rounded would not add up to the rounded sum. 30 digits are the most that a decimal can have.
-const moreDigits = " + 0.000000000000000000000000000000"
+// fullScaleSuffix forces the server to return a sum of quotients at full internal precision. Individually rounded partial sums would not add up to the rounded total. The maximum scale of a DECIMAL is 30.
+const fullScaleSuffix = " + 0.000000000000000000000000000000"
 
-// aggregate notes how the column of a select item (item < 0: of a hidden leaf) is merged.
+// aggregate records how to merge the column of a select item, or of a hidden leaf if item < 0.
 func (g *grouper) aggregate(e parse.Expr, item int) error {
 	f, ok := unparenExpr(e).(*parse.FuncCall)
 	if !ok || !isAggregate(f) {
@@ -189,22 +187,22 @@ func (g *grouper) aggregate(e parse.Expr, item int) error {
 	case f.Distinct && kind != AggMin && kind != AggMax:
 		return g.distinctAgg(f, p)
 	case kind == AggSum && divides(f.Args[0]):
-		p.sum = g.hide(wrap("", g.text(f), moreDigits))
+		p.sum = g.addHidden(wrap("", g.text(f), fullScaleSuffix))
 	case kind == AggAvg:
 		arg, after := g.text(f.Args[0]), ")"
 		if divides(f.Args[0]) {
-			after += moreDigits
+			after += fullScaleSuffix
 		}
-		p.sum = g.hide(wrap("SUM(", arg, after))
-		p.count = g.hide(wrap("COUNT(", arg, ")"))
+		p.sum = g.addHidden(wrap("SUM(", arg, after))
+		p.count = g.addHidden(wrap("COUNT(", arg, ")"))
 	case kind == AggMin || kind == AggMax:
-		p.weight = g.hide(weightOf(g.text(f)))
+		p.weight = g.addHidden(weightOf(g.text(f)))
 	}
 	g.aggs = append(g.aggs, p)
 	return nil
 }
 
-// distinctAgg lets the shards send the distinct arguments, one row each.
+// distinctAgg has the shards return one row for each distinct argument value.
 func (g *grouper) distinctAgg(f *parse.FuncCall, p pendingAgg) error {
 	switch p.kind {
 	case AggCount:
@@ -221,18 +219,18 @@ func (g *grouper) distinctAgg(f *parse.FuncCall, p pendingAgg) error {
 		t := g.text(arg)
 		least := minOf(arg, t)
 		if p.kind != AggCountDistinct {
-			// What is distinct in a sum is the number that a text, a date or an enumeration stands for.
+			// SUM and AVG apply DISTINCT to the numeric value of a string, date or ENUM.
 			t = wrap("(", t, ") + 0")
 			least = wrap("MIN(", t, ")")
 		}
-		p.args = append(p.args, sortKey{item: -1, expr: g.hide(t), weight: g.hide(weightOf(least))})
-		g.extra = append(g.extra, g.keyText(arg, t))
+		p.args = append(p.args, sortKey{item: -1, expr: g.addHidden(t), weight: g.addHidden(weightOf(least))})
+		g.extraGroupBy = append(g.extraGroupBy, g.keyText(arg, t))
 	}
 	g.aggs = append(g.aggs, p)
 	return nil
 }
 
-// keyText is the text of an expression in GROUP BY, where a plain number would be the position of an item.
+// keyText returns the text for e as a GROUP BY key. It wraps constants, because a bare number would be read as a column position.
 func (g *grouper) keyText(e parse.Expr, t *Text) *Text {
 	if _, constant := g.b.valueOf(e); constant {
 		return wrap("IFNULL(", t, ", NULL)")
@@ -240,8 +238,7 @@ func (g *grouper) keyText(e parse.Expr, t *Text) *Text {
 	return t
 }
 
-// minOf is a text that stands for any value of a group: the column itself, or the least of equal values, which
-// servers accept whatever their idea of functional dependence.
+// minOf returns an expression for a representative value of a group: a plain column unchanged, or MIN of any other expression. Every server accepts this, however it detects functional dependence.
 func minOf(e parse.Expr, t *Text) *Text {
 	if _, ok := unparenExpr(e).(*parse.ColumnRef); ok {
 		return t
@@ -249,7 +246,7 @@ func minOf(e parse.Expr, t *Text) *Text {
 	return wrap("MIN(", t, ")")
 }
 
-// groupKeys appends what tells groups apart.
+// groupKeys returns the grouping keys and adds the hidden columns that they need.
 func (g *grouper) groupKeys() []sortKey {
 	var out []sortKey
 	for _, k := range g.sel.GroupBy {
@@ -262,9 +259,9 @@ func (g *grouper) groupKeys() []sortKey {
 		if n := g.b.groupItem(g.sel, k.Expr); n >= 0 && g.visible(n) {
 			key.item = n
 		} else {
-			key.expr = g.hide(t)
+			key.expr = g.addHidden(t)
 		}
-		key.weight, key.number = g.hideWeight(minOf(e, t))
+		key.weight, key.number = g.addHiddenWeight(minOf(e, t))
 		out = append(out, key)
 	}
 	return out
@@ -273,14 +270,14 @@ func (g *grouper) groupKeys() []sortKey {
 // visible reports whether select item n is column n of the shards' rows.
 func (g *grouper) visible(n int) bool { return n < len(g.sel.Items) && !g.star }
 
-// orderKey appends what orders groups by an item or a grouping expression.
+// orderKey returns the sort key for a select item or grouping expression, and adds the hidden columns that it needs.
 func (g *grouper) orderKey(o parse.OrderItem) sortKey {
 	n := g.b.itemIndex(g.sel, o.Expr)
 	if n < 0 {
 		e := g.b.groupExpr(g.sel, g.sel.GroupBy[g.groupIndex(o.Expr)].Expr)
 		t := g.text(e)
-		k := sortKey{item: -1, expr: g.hide(t), desc: o.Desc}
-		k.weight, k.number = g.hideWeight(minOf(e, t))
+		k := sortKey{item: -1, expr: g.addHidden(t), desc: o.Desc}
+		k.weight, k.number = g.addHiddenWeight(minOf(e, t))
 		return k
 	}
 	k := sortKey{item: n, expr: -1, weight: -1, number: -1, desc: o.Desc}
@@ -293,23 +290,22 @@ func (g *grouper) orderKey(o parse.OrderItem) sortKey {
 		}
 		return k
 	}
-	k.weight, k.number = g.hideWeight(minOf(e, g.text(e)))
+	k.weight, k.number = g.addHiddenWeight(minOf(e, g.text(e)))
 	return k
 }
 
-// leaf is an expression that the shards compute and the finishing statement takes as a column.
+// leaf is an expression that the shards compute and the final query reads as a column.
 type leaf struct {
 	expr  parse.Expr
-	exact bool // an AVG once more, with the digits that servers compute with
+	exact bool // the full-precision copy of an AVG
 }
 
-// finished plans a SELECT whose items, HAVING or order are expressions over aggregates: the merged parts are handed
-// to a server that computes the rest.
-func (g *grouper) finished() (*Plan, error) {
-	if err := g.finishable(); err != nil {
+// finishPlan plans a SELECT with expressions over aggregates in its select list, HAVING or ORDER BY. The gateway merges the aggregates and sends them to a server in a final query that evaluates the rest.
+func (g *grouper) finishPlan() (*Plan, error) {
+	if err := g.checkFinishable(); err != nil {
 		return nil, err
 	}
-	leaves := withExact(g.leaves())
+	leaves := withExactAverages(g.leaves())
 	final := &editor{b: g.b}
 	shard := &Text{}
 	collate := make([]int, len(leaves))
@@ -329,7 +325,7 @@ func (g *grouper) finished() (*Plan, error) {
 		}
 		collate[i] = -1
 		if f, ok := l.expr.(*parse.FuncCall); !ok || !isAggregate(f) || f.Name == "MIN" || f.Name == "MAX" {
-			collate[i] = g.hide(wrap("COLLATION(", g.anyOf(l.expr, t), ")"))
+			collate[i] = g.addHidden(wrap("COLLATION(", g.anyOf(l.expr, t), ")"))
 		}
 	}
 	if len(leaves) == 0 {
@@ -343,11 +339,11 @@ func (g *grouper) finished() (*Plan, error) {
 	for _, it := range g.sel.Items {
 		f.Direct = append(f.Direct, g.leafIndex(leaves, it.Expr))
 		if g.leafIndex(leaves, it.Expr) < 0 {
-			f.Inside = g.inside(f.Inside, leaves, it.Expr)
+			f.ExprInputs = g.appendLeafIndexes(f.ExprInputs, leaves, it.Expr)
 		}
 	}
 	for _, o := range g.sel.OrderBy {
-		f.Inside = g.inside(f.Inside, leaves, g.b.itemExpr(g.sel, o.Expr))
+		f.ExprInputs = g.appendLeafIndexes(f.ExprInputs, leaves, g.b.itemExpr(g.sel, o.Expr))
 	}
 	for _, n := range g.scales {
 		f.Scale = append(f.Scale, g.optional(n))
@@ -355,13 +351,13 @@ func (g *grouper) finished() (*Plan, error) {
 	for _, n := range collate {
 		f.Collate = append(f.Collate, g.optional(n))
 	}
-	g.b.guard(g.b.whole())
-	return g.plan(f, "merge", "expressions over aggregates of several shards are finished by a server"), nil
+	g.b.guard(g.b.statementSpan())
+	return g.plan(f, "merge", "a server evaluates the expressions over the merged aggregates"), nil
 }
 
-// inside adds the leaves of an expression.
-func (g *grouper) inside(list []int, leaves []leaf, e parse.Expr) []int {
-	g.cut(e, func(x parse.Expr) {
+// appendLeafIndexes appends the indexes of the leaves in e to list.
+func (g *grouper) appendLeafIndexes(list []int, leaves []leaf, e parse.Expr) []int {
+	g.walkLeaves(e, func(x parse.Expr) {
 		if n := g.leafIndex(leaves, x); n >= 0 {
 			list = append(list, n)
 		}
@@ -369,7 +365,7 @@ func (g *grouper) inside(list []int, leaves []leaf, e parse.Expr) []int {
 	return list
 }
 
-// anyOf stands for any value of a group of an expression that may itself be an aggregate.
+// anyOf is like minOf but leaves aggregates unchanged.
 func (g *grouper) anyOf(e parse.Expr, t *Text) *Text {
 	if f, ok := e.(*parse.FuncCall); ok && isAggregate(f) {
 		return t
@@ -377,11 +373,11 @@ func (g *grouper) anyOf(e parse.Expr, t *Text) *Text {
 	return minOf(e, t)
 }
 
-// finishable refuses what the finishing statement could not express.
-func (g *grouper) finishable() error {
+// checkFinishable rejects constructs that the final query cannot express.
+func (g *grouper) checkFinishable() error {
 	for _, o := range g.sel.Options {
 		if o.Name == "SQL_CALC_FOUND_ROWS" {
-			return errcode.New(errcode.Unsupported, "SQL_CALC_FOUND_ROWS with expressions over aggregates of several shards", "count in a statement of its own")
+			return errcode.New(errcode.Unsupported, "SQL_CALC_FOUND_ROWS with expressions over cross-shard aggregates", "count the rows in a separate statement")
 		}
 	}
 	exprs := []parse.Expr{g.sel.Having}
@@ -393,17 +389,17 @@ func (g *grouper) finishable() error {
 	}
 	for _, e := range exprs {
 		if containsQuery(e) {
-			return errcode.New(errcode.CrossShardSubquery, "beside aggregates")
+			return errcode.New(errcode.CrossShardSubquery, "used with aggregates")
 		}
 	}
 	return nil
 }
 
-// leaves collects what the shards have to compute: grouping expressions, aggregates, and other columns.
+// leaves collects the expressions that the shards must compute: grouping expressions, aggregates and other columns.
 func (g *grouper) leaves() []leaf {
 	var out []leaf
 	collect := func(e parse.Expr) {
-		g.cut(e, func(x parse.Expr) {
+		g.walkLeaves(e, func(x parse.Expr) {
 			if g.leafIndex(out, x) < 0 {
 				out = append(out, leaf{expr: x})
 			}
@@ -423,8 +419,8 @@ func (g *grouper) leaves() []leaf {
 	return out
 }
 
-// cut calls f for each maximal part of the expression that a shard computes.
-func (g *grouper) cut(e parse.Expr, f func(parse.Expr)) {
+// walkLeaves calls f for each maximal subexpression of e that a shard computes.
+func (g *grouper) walkLeaves(e parse.Expr, f func(parse.Expr)) {
 	parse.Walk(e, func(n parse.Node) bool {
 		x, ok := n.(parse.Expr)
 		if !ok {
@@ -461,7 +457,7 @@ func (g *grouper) leafIndex(list []leaf, e parse.Expr) int {
 	return -1
 }
 
-// aliasIndex returns the item whose alias the expression is; -1 for none.
+// aliasIndex returns the index of the select item whose alias is e, or -1.
 func (g *grouper) aliasIndex(e parse.Expr) int {
 	c, ok := unparenExpr(e).(*parse.ColumnRef)
 	if !ok || c.Table.Name.Name != "" {
@@ -475,7 +471,7 @@ func (g *grouper) aliasIndex(e parse.Expr) int {
 	return -1
 }
 
-// leafKeys appends what tells groups apart, where the leaves are the visible columns.
+// leafKeys is like groupKeys for a shard query whose visible columns are the leaves.
 func (g *grouper) leafKeys(leaves []leaf) []sortKey {
 	var out []sortKey
 	for _, k := range g.sel.GroupBy {
@@ -486,17 +482,17 @@ func (g *grouper) leafKeys(leaves []leaf) []sortKey {
 		t := g.text(e)
 		key := sortKey{item: g.leafIndex(leaves, e), expr: -1}
 		if key.item < 0 {
-			key.expr = g.hide(t)
+			key.expr = g.addHidden(t)
 		}
-		key.weight, key.number = g.hideWeight(minOf(e, t))
+		key.weight, key.number = g.addHiddenWeight(minOf(e, t))
 		out = append(out, key)
 	}
 	return out
 }
 
-// shardText makes the shards select the leaves, without what is done afterwards.
+// shardText rewrites the shard query to select the leaves, and removes the clauses that the final query applies.
 func (g *grouper) shardText(items *Text) {
-	// Keys that name an item by number or alias lose their item: they get its text, while it is still the statement's.
+	// The select list is about to be replaced, so first expand the GROUP BY keys that refer to it by position or alias.
 	for _, k := range g.sel.GroupBy {
 		if e := g.b.groupExpr(g.sel, k.Expr); e != unparenExpr(k.Expr) {
 			g.ed.put(k.Expr.Range(), g.keyText(e, g.text(e)).pieces...)
@@ -516,27 +512,27 @@ func (g *grouper) shardText(items *Text) {
 	}
 }
 
-// FinishName is the name of the inlined rows in the finishing statement.
+// FinishName is the alias of the derived table that contains the inlined rows in the final query.
 const FinishName = "pelorus_rows"
 
-// finalText builds the finishing statement around the rows.
+// finalText builds the text of the final query before and after the inlined rows.
 func (g *grouper) finalText(ed *editor, leaves []leaf) (head, tail *Text) {
 	put := func(e parse.Expr) {
-		avgs := g.digits(ed, e)
-		g.cut(e, func(x parse.Expr) {
-			ed.put(x.Range(), column(leaves, g.leafIndex(leaves, x), avgs[x]))
+		avgs := g.classifyAverages(ed, e)
+		g.walkLeaves(e, func(x parse.Expr) {
+			ed.put(x.Range(), leafColumn(leaves, g.leafIndex(leaves, x), avgs[x]))
 		})
 	}
 	for _, it := range g.sel.Items {
 		put(it.Expr)
 	}
 	head = &Text{}
-	lead := "SELECT "
+	sep := "SELECT "
 	if g.sel.Distinct {
-		lead = "SELECT DISTINCT "
+		sep = "SELECT DISTINCT "
 	}
 	for i, it := range g.sel.Items {
-		head.add(piece{kind: pieceFixed, fixed: lead})
+		head.add(piece{kind: pieceFixed, fixed: sep})
 		for _, p := range ed.compile(it.Expr.Range()).pieces {
 			head.add(p)
 		}
@@ -545,7 +541,7 @@ func (g *grouper) finalText(ed *editor, leaves []leaf) (head, tail *Text) {
 			name = parse.ColumnName(g.b.src, g.sel.Items[i], g.b.env.Mode)
 		}
 		head.add(piece{kind: pieceFixed, fixed: " AS " + quoteName(name)})
-		lead = ", "
+		sep = ", "
 	}
 	tail = &Text{}
 	if g.sel.Having != nil {
@@ -554,14 +550,14 @@ func (g *grouper) finalText(ed *editor, leaves []leaf) (head, tail *Text) {
 		g.inlineAliases(ed, g.sel.Having, leaves)
 		tail.append(ed.compile(g.sel.Having.Range()))
 	}
-	lead = " ORDER BY "
+	sep = " ORDER BY "
 	for _, o := range g.sel.OrderBy {
 		if _, ok := unparenExpr(o.Expr).(*parse.Literal); !ok && g.aliasIndex(o.Expr) < 0 {
 			put(o.Expr)
 		}
-		tail.add(piece{kind: pieceFixed, fixed: lead})
+		tail.add(piece{kind: pieceFixed, fixed: sep})
 		tail.append(ed.compile(o.Span))
-		lead = ", "
+		sep = ", "
 	}
 	if g.sel.Limit != nil {
 		tail.add(piece{kind: pieceFixed, fixed: " "})
@@ -570,7 +566,7 @@ func (g *grouper) finalText(ed *editor, leaves []leaf) (head, tail *Text) {
 	return head, tail
 }
 
-// inlineAliases replaces aliases in HAVING by what they stand for, because the finishing statement filters with WHERE.
+// inlineAliases replaces aliases in HAVING with their expressions, because the final query filters with WHERE.
 func (g *grouper) inlineAliases(ed *editor, having parse.Expr, leaves []leaf) {
 	parse.Walk(having, func(n parse.Node) bool {
 		c, ok := n.(*parse.ColumnRef)
@@ -580,7 +576,7 @@ func (g *grouper) inlineAliases(ed *editor, having parse.Expr, leaves []leaf) {
 		if i := g.aliasIndex(c); i >= 0 && g.groupIndex(c) < 0 {
 			t := wrap("(", ed.compile(g.sel.Items[i].Expr.Range()), ")")
 			if n := g.leafIndex(leaves, g.sel.Items[i].Expr); n >= 0 {
-				t = &Text{pieces: []piece{column(leaves, n, compared)}}
+				t = &Text{pieces: []piece{leafColumn(leaves, n, avgCompared)}}
 			}
 			ed.put(c.Span, t.pieces...)
 		}

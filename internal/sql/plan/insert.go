@@ -14,19 +14,19 @@ func (b *builder) insert(x *parse.InsertStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "INSERT")
 	}
-	target, err := b.newInst(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
+	target, err := b.newRelation(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
 	if err != nil {
 		return nil, err
 	}
 	t := target.table
 	if t == nil {
-		return b.anywhere(Write, "a table of the system"), nil
+		return b.anyShardPlan(Write, "system table"), nil
 	}
 	switch {
-	case copied(target):
-		return b.insertEverywhere(x, target)
-	case target.kind == instUnsharded && t.AutoIncrement == nil, target.kind == instPinned && t.AutoIncrement == nil:
-		return b.insertWhole(x, target)
+	case hasCopies(target):
+		return b.insertReference(x, target)
+	case target.kind == relUnsharded && t.AutoIncrement == nil, target.kind == relPinned && t.AutoIncrement == nil:
+		return b.insertSingleShard(x, target)
 	}
 	if x.Query != nil {
 		if p, ok, err := b.insertSelectLocal(x, target); ok || err != nil {
@@ -36,14 +36,14 @@ func (b *builder) insert(x *parse.InsertStmt) (*Plan, error) {
 	return b.insertRows(x, target)
 }
 
-// insertWhole sends the statement to the table's only shard, if its SELECT can run there too.
-func (b *builder) insertWhole(x *parse.InsertStmt, target *inst) (*Plan, error) {
+// insertSingleShard sends the statement to the table's only shard, if its SELECT can run there too.
+func (b *builder) insertSingleShard(x *parse.InsertStmt, target *relation) (*Plan, error) {
 	a, sc := &analysis{b: b, top: &block{}}, &scope{}
 	a.add(target, sc, a.top)
 	if err := a.insertParts(x, sc, a.top); err != nil {
 		return nil, err
 	}
-	v, err := a.decide()
+	v, err := a.route()
 	if err != nil {
 		if x.Query != nil {
 			return b.insertRows(x, target)
@@ -53,10 +53,10 @@ func (b *builder) insertWhole(x *parse.InsertStmt, target *inst) (*Plan, error) 
 	if v.fast == nil {
 		return b.insertRows(x, target)
 	}
-	return b.push(Write, v, b.qualify(x, a.insts).rewrite(b.whole())), nil
+	return b.push(Write, v, b.qualify(x, a.relations).rewrite(b.statementSpan())), nil
 }
 
-// insertParts analyses the subqueries of an INSERT; sc has its table.
+// insertParts analyzes the subqueries of an INSERT. sc contains the target table.
 func (a *analysis) insertParts(x *parse.InsertStmt, sc *scope, blk *block) error {
 	if x.Query != nil {
 		if _, err := a.query(x.Query, &scope{}, blk, "of the INSERT"); err != nil {
@@ -66,7 +66,7 @@ func (a *analysis) insertParts(x *parse.InsertStmt, sc *scope, blk *block) error
 	return a.insertValues(x, sc, blk)
 }
 
-// insertValues analyses the subqueries in the values and assignments of an INSERT.
+// insertValues analyzes the subqueries in the values and assignments of an INSERT.
 func (a *analysis) insertValues(x *parse.InsertStmt, sc *scope, blk *block) error {
 	for _, r := range x.Rows {
 		for _, e := range r.Values {
@@ -83,22 +83,22 @@ func (a *analysis) insertValues(x *parse.InsertStmt, sc *scope, blk *block) erro
 	return nil
 }
 
-// insertEverywhere writes a reference table in all of its places.
-func (b *builder) insertEverywhere(x *parse.InsertStmt, target *inst) (*Plan, error) {
+// insertReference plans an INSERT into every copy of a reference table.
+func (b *builder) insertReference(x *parse.InsertStmt, target *relation) (*Plan, error) {
 	a, sc := &analysis{b: b}, &scope{}
 	a.add(target, sc, &block{})
 	if err := a.insertParts(x, sc, target.block); err != nil {
 		return nil, err
 	}
-	if hasData(without(a.insts, target)) {
-		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a table that is not one", "select the rows first and insert them as values")
+	if hasShardSpecificRows(without(a.relations, target)) {
+		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a non-reference table", "select the rows first and insert them as values")
 	}
-	return b.everywhere(target, x, a.insts)
+	return b.writeAllCopies(target, x, a.relations)
 }
 
-// insertSelectLocal pushes INSERT .. SELECT whose rows stay on one shard. ok is false when rows have to move.
-func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *inst) (p *Plan, ok bool, err error) {
-	if target.table.AutoIncrement != nil || len(owned(target.table)) > 0 || insertHasQuery(x) {
+// insertSelectLocal pushes down an INSERT ... SELECT that reads and writes the same shard. ok is false if rows may cross shards.
+func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *relation) (p *Plan, ok bool, err error) {
+	if target.table.AutoIncrement != nil || len(ownedLookups(target.table)) > 0 || insertHasQuery(x) {
 		return nil, false, nil
 	}
 	a := &analysis{b: b}
@@ -106,11 +106,11 @@ func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *inst) (p *Plan,
 	if err != nil {
 		return nil, false, err
 	}
-	if in == nil || len(a.insts) == 0 {
+	if in == nil || len(a.relations) == 0 {
 		return nil, false, nil
 	}
 	a.top = in.block
-	v, err := a.decide()
+	v, err := a.route()
 	if err != nil || v.fast == nil || v.fast.Kind != ByValue || v.keyspace != target.table.Keyspace.Name {
 		return nil, false, nil
 	}
@@ -141,11 +141,11 @@ func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *inst) (p *Plan,
 		b.guardSlot(val.Slot)
 		b.guardSlot(v.fast.Value.Slot)
 	}
-	if err := b.upsertAllowed(x, target.table); err != nil {
+	if err := b.checkUpsert(x, target.table); err != nil {
 		return nil, false, err
 	}
 	v.fast.Strict = true
-	return b.push(Write, v, b.qualify(x, append(a.insts, target)).rewrite(b.whole())), true, nil
+	return b.push(Write, v, b.qualify(x, append(a.relations, target)).rewrite(b.statementSpan())), true, nil
 }
 
 func columnIndex(columns []parse.Ident, name string) int {
@@ -157,8 +157,8 @@ func columnIndex(columns []parse.Ident, name string) int {
 	return -1
 }
 
-// owned lists the lookup vindexes whose rows a write of the table has to keep.
-func owned(t *vschema.Table) []vschema.ColumnVindex {
+// ownedLookups returns the lookup vindexes that a write to t must maintain.
+func ownedLookups(t *vschema.Table) []vschema.ColumnVindex {
 	var out []vschema.ColumnVindex
 	for _, cv := range t.ColumnVindexes {
 		if _, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned {
@@ -168,19 +168,18 @@ func owned(t *vschema.Table) []vschema.ColumnVindex {
 	return out
 }
 
-// upsertAllowed refuses ON DUPLICATE KEY UPDATE of columns that decide the shard or have lookup rows.
-func (b *builder) upsertAllowed(x *parse.InsertStmt, t *vschema.Table) error {
+// checkUpsert rejects an ON DUPLICATE KEY UPDATE clause that changes a vindex column.
+func (b *builder) checkUpsert(x *parse.InsertStmt, t *vschema.Table) error {
 	for _, s := range x.OnDuplicate {
-		if isVindexColumn(t, s.Column.Name.Name) && !keepsColumn(s) {
+		if isVindexColumn(t, s.Column.Name.Name) && !isSelfAssignment(s) {
 			return errcode.New(errcode.UpsertShardingKey, s.Column.Name.Name)
 		}
 	}
 	return nil
 }
 
-// keepsColumn reports whether an assignment gives a column its own old value: id = id, or id = LAST_INSERT_ID(id), by which
-// an upsert tells the id of the row that is there.
-func keepsColumn(s parse.Assignment) bool {
+// isSelfAssignment reports whether an assignment leaves the column unchanged. The forms are id = id and id = LAST_INSERT_ID(id), which an upsert uses to return the ID of the existing row.
+func isSelfAssignment(s parse.Assignment) bool {
 	e := unparenExpr(s.Value)
 	if f, ok := e.(*parse.FuncCall); ok && f.Name == "LAST_INSERT_ID" && f.Schema.Name == "" && len(f.Args) == 1 {
 		e = unparenExpr(f.Args[0])
@@ -202,23 +201,23 @@ func isVindexColumn(t *vschema.Table, name string) bool {
 }
 
 // insertRows plans an INSERT row by row.
-func (b *builder) insertRows(x *parse.InsertStmt, target *inst) (*Plan, error) {
+func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, error) {
 	t := target.table
-	if err := b.upsertAllowed(x, t); err != nil {
+	if err := b.checkUpsert(x, t); err != nil {
 		return nil, err
 	}
-	if len(owned(t)) > 0 && (x.Replace || x.Ignore || len(x.OnDuplicate) > 0) {
+	if len(ownedLookups(t)) > 0 && (x.Replace || x.Ignore || len(x.OnDuplicate) > 0) {
 		return nil, errcode.New(errcode.Unsupported, "REPLACE, INSERT IGNORE or ON DUPLICATE KEY UPDATE of a table that owns lookup vindexes",
 			"use INSERT, and UPDATE or DELETE by key")
 	}
 	if len(x.Returning) > 0 && x.Query != nil {
 		return nil, errcode.New(errcode.Unsupported, "INSERT ... SELECT ... RETURNING", "select the rows first and insert them with VALUES")
 	}
-	insts, err := b.insertQueries(x, target)
+	relations, err := b.insertQueries(x, target)
 	if err != nil {
 		return nil, err
 	}
-	ed := b.qualify(x, insts)
+	ed := b.qualify(x, relations)
 	if p := b.insertOne(x, target, ed); p != nil {
 		return p, nil
 	}
@@ -232,7 +231,7 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *inst) (*Plan, error) {
 		}
 	}
 	if x.Query != nil {
-		sub := &builder{src: b.src, slots: b.slots, env: b.env, part: x.Query.Range()}
+		sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.Query.Range()}
 		p, err := sub.query(x.Query)
 		if err != nil {
 			return nil, err
@@ -243,35 +242,34 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *inst) (*Plan, error) {
 		}
 		op.Select = p
 	}
-	return &Plan{Class: Write, Root: op, NoCache: len(b.slots) > maxCachedValues || len(b.slots) == 0 || op.Bulk != nil, Way: "write", Reason: "each row goes to its shard"}, nil
+	return &Plan{Class: Write, Root: op, NoCache: len(b.slots) > maxCachedValues || len(b.slots) == 0 || op.Bulk != nil, Strategy: "write", Reason: "each row goes to its shard"}, nil
 }
 
-// insertQueries refuses subqueries in values and assignments that need rows of other shards than their row's. It returns the
-// tables of the statement, without those of INSERT .. SELECT.
-func (b *builder) insertQueries(x *parse.InsertStmt, target *inst) ([]*inst, error) {
-	insts := []*inst{target}
+// insertQueries rejects subqueries in values and assignments that need a shard other than the inserted row's. It returns the statement's tables, excluding the source tables of INSERT ... SELECT.
+func (b *builder) insertQueries(x *parse.InsertStmt, target *relation) ([]*relation, error) {
+	relations := []*relation{target}
 	if !insertHasQuery(x) {
-		return insts, nil
+		return relations, nil
 	}
 	if len(x.Rows) < 2 || insertHasQuery(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}) {
 		return b.insertQueriesOf(x, target)
 	}
-	for i := range x.Rows { // each has its own key
+	for i := range x.Rows { // each row has its own sharding key
 		one := *x
 		one.Rows = x.Rows[i : i+1]
 		of, err := b.insertQueriesOf(&one, target)
 		if err != nil {
 			return nil, err
 		}
-		insts = append(insts, without(of, target)...)
+		relations = append(relations, without(of, target)...)
 	}
-	return insts, nil
+	return relations, nil
 }
 
-func (b *builder) insertQueriesOf(x *parse.InsertStmt, target *inst) ([]*inst, error) {
+func (b *builder) insertQueriesOf(x *parse.InsertStmt, target *relation) ([]*relation, error) {
 	a, sc := &analysis{b: b, top: &block{}}, &scope{}
 	a.add(target, sc, a.top)
-	if key := target.table.Primary(); target.kind == instSharded && key != nil && len(key.Columns) == 1 {
+	if key := target.table.Primary(); target.kind == relSharded && key != nil && len(key.Columns) == 1 {
 		if e := keyValue(x, target.table); e != nil {
 			a.constant(&parse.ColumnRef{Name: parse.Ident{Name: key.Columns[0]}}, e, sc, a.top)
 		}
@@ -279,11 +277,11 @@ func (b *builder) insertQueriesOf(x *parse.InsertStmt, target *inst) ([]*inst, e
 	if err := a.insertValues(x, sc, a.top); err != nil {
 		return nil, err
 	}
-	_, err := a.decide()
-	if err != nil && hasParams(x) { // they may be the same key: it is planned again with their values
-		b.open, err = true, nil
+	_, err := a.route()
+	if err != nil && hasParams(x) { // the parameters may be equal; replan once they are bound
+		b.needsParamValues, err = true, nil
 	}
-	return a.insts, err
+	return a.relations, err
 }
 
 func hasParams(n parse.Node) bool {
@@ -296,10 +294,10 @@ func hasParams(n parse.Node) bool {
 	return found
 }
 
-// maxCachedValues bounds the literals of an INSERT whose plan may be kept: a plan takes about 100 bytes for each.
+// maxCachedValues is the maximum number of literals in an INSERT whose plan is cached. Each adds about 100 bytes to the plan.
 const maxCachedValues = 256
 
-// insertText takes the statement apart into head, rows and tail.
+// insertText splits the statement into head, rows and tail.
 func (b *builder) insertText(op *Insert, x *parse.InsertStmt, ed *editor) error {
 	end := x.Table.End
 	if x.Partition.End > x.Partition.Start {
@@ -315,7 +313,7 @@ func (b *builder) insertText(op *Insert, x *parse.InsertStmt, ed *editor) error 
 		row := make([]InsertValue, 0, len(x.Set))
 		for _, s := range x.Set {
 			op.Columns = append(op.Columns, s.Column.Name.Name)
-			row = append(row, b.insertValue(s.Value).with(ed, s.Value))
+			row = append(row, b.insertValue(s.Value).withEdits(ed, s.Value))
 			after = s.End
 		}
 		op.Rows = [][]InsertValue{row}
@@ -332,7 +330,7 @@ func (b *builder) insertText(op *Insert, x *parse.InsertStmt, ed *editor) error 
 			}
 			row := make([]InsertValue, 0, len(r.Values))
 			for _, e := range r.Values {
-				row = append(row, b.insertValue(e).with(ed, e))
+				row = append(row, b.insertValue(e).withEdits(ed, e))
 			}
 			op.Rows = append(op.Rows, row)
 		}
@@ -345,7 +343,7 @@ func (b *builder) insertText(op *Insert, x *parse.InsertStmt, ed *editor) error 
 	return nil
 }
 
-// BulkRows describes the rows of one batch of an Insert's Bulk. The values are part of the rows, not places in src.
+// BulkRows returns the rows of one batch from Insert.Bulk. The values are copied and do not refer to slots in src.
 func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]InsertValue, error) {
 	list, err := parse.Rows(src, batch, mode)
 	if err != nil {
@@ -374,20 +372,20 @@ func (b *builder) insertValue(e parse.Expr) InsertValue {
 	v := InsertValue{Text: &Text{}}
 	v.Text.source(b, e.Range().Start, e.Range().End)
 	v.Value, v.Known = b.valueOf(e)
-	v.Alone = !v.Known && standsAlone(e)
+	v.Standalone = !v.Known && isStandalone(e)
 	return v
 }
 
-// with is the value with the edits that fall into its expression: names of tables in a subquery.
-func (v InsertValue) with(ed *editor, e parse.Expr) InsertValue {
+// withEdits returns v with the edits inside its expression applied, such as rewritten table names in a subquery.
+func (v InsertValue) withEdits(ed *editor, e parse.Expr) InsertValue {
 	if !v.Default && !v.Known && len(ed.edits) > 0 {
 		v.Text = ed.compile(e.Range())
 	}
 	return v
 }
 
-// standsAlone reports whether an expression reads neither columns nor tables.
-func standsAlone(e parse.Expr) bool {
+// isStandalone reports whether an expression reads neither columns nor tables.
+func isStandalone(e parse.Expr) bool {
 	alone := true
 	parse.Walk(e, func(n parse.Node) bool {
 		switch n.(type) {
@@ -399,8 +397,8 @@ func standsAlone(e parse.Expr) bool {
 	return alone
 }
 
-// totalVindexes map every value of the given kinds to a shard, so that an insert of one row needs no check.
-func totalFor(v vindex.Vindex, lit *parse.Literal) bool {
+// alwaysMaps reports whether v maps every literal of this kind to a shard, so that a single-row INSERT needs no check.
+func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
 	switch v.Type() {
 	case "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash":
 		return true
@@ -410,10 +408,10 @@ func totalFor(v vindex.Vindex, lit *parse.Literal) bool {
 	return false
 }
 
-// insertOne plans the INSERT of one row whose shard is a function of one literal; nil when there is more to do.
-func (b *builder) insertOne(x *parse.InsertStmt, target *inst, ed *editor) *Plan {
+// insertOne plans a single-row INSERT whose shard is a function of one literal or parameter. It returns nil if the INSERT needs the general plan.
+func (b *builder) insertOne(x *parse.InsertStmt, target *relation, ed *editor) *Plan {
 	t := target.table
-	if len(t.ColumnVindexes) == 0 || len(t.ColumnVindexes[0].Columns) != 1 || len(t.ColumnVindexes) > 1 || t.AutoIncrement != nil || target.kind != instSharded || b.env.Unbound {
+	if len(t.ColumnVindexes) == 0 || len(t.ColumnVindexes[0].Columns) != 1 || len(t.ColumnVindexes) > 1 || t.AutoIncrement != nil || target.kind != relSharded || b.env.Unbound {
 		return nil
 	}
 	f, ok := t.ColumnVindexes[0].Vindex.(vindex.Functional)
@@ -426,18 +424,18 @@ func (b *builder) insertOne(x *parse.InsertStmt, target *inst, ed *editor) *Plan
 	}
 	_, isParam := e.(*parse.Param)
 	lit, isLit := e.(*parse.Literal)
-	if !isParam && (!isLit || !totalFor(f, lit)) {
+	if !isParam && (!isLit || !alwaysMaps(f, lit)) {
 		return nil
 	}
 	v, ok := b.valueOf(e)
 	if !ok || v.Const != nil {
 		return nil
 	}
-	fast := &Fast{Keyspace: t.Keyspace.Name, Kind: ByValue, Vindex: f, Value: v, Rewrite: ed.rewrite(b.whole()), Strict: true}
-	return &Plan{Class: Write, Fast: fast, Guards: b.guards, Way: "push", Reason: "one row"}
+	fast := &Fast{Keyspace: t.Keyspace.Name, Kind: ByValue, Vindex: f, Value: v, Rewrite: ed.rewrite(b.statementSpan()), Strict: true}
+	return &Plan{Class: Write, Fast: fast, Guards: b.guards, Strategy: "push", Reason: "one row"}
 }
 
-// keyValue is what an INSERT of one row gives the first column of the primary vindex; nil when the statement does not tell.
+// keyValue returns the expression that a single-row INSERT supplies for the first primary vindex column, or nil if it cannot be determined.
 func keyValue(x *parse.InsertStmt, t *vschema.Table) parse.Expr {
 	column := t.ColumnVindexes[0].Columns[0]
 	var e parse.Expr

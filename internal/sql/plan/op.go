@@ -6,81 +6,80 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Op is a node of the tree that package exec runs.
+// Op is a node in the operator tree that package exec runs.
 type Op interface {
-	// Inputs are the nodes whose rows this one works on.
+	// Inputs returns the child operators.
 	Inputs() []Op
-	// line is the node's line in Explain.
+	// line returns the node's line in the Explain output.
 	line() string
 }
 
-// DestKind is how the shards of a Route are found.
+// DestKind specifies how the shards of a Route are selected.
 type DestKind uint8
 
 // Kinds of destinations.
 const (
-	DestAll      DestKind = iota + 1 // every shard of the keyspace
-	DestAny                          // one shard, whichever
-	DestValue                        // the shard of one value
-	DestIn                           // the shards of the values of a list
-	DestPinned                       // the shard of a fixed keyspace id
-	DestOneShard                     // a shard by name
-	DestHeads                        // one shard of each keyspace, for what each keyspace says of itself
+	DestAll          DestKind = iota + 1 // every shard of the keyspace
+	DestAny                              // an arbitrary shard
+	DestValue                            // the shard of one value
+	DestIn                               // the shards of the values of a list
+	DestPinned                           // the shard of a fixed keyspace id
+	DestOneShard                         // a shard by name
+	DestEachKeyspace                     // one shard per keyspace, for information_schema queries
 )
 
-// Dest says which shards a Route goes to.
+// Dest describes the target shards of a Route.
 type Dest struct {
-	Kind   DestKind
-	Vindex vindex.Vindex  // DestValue, DestIn: functional, multi-column or lookup
-	Lookup *vschema.Table // the table behind a lookup vindex; nil for others
-	Values []ValueRef     // DestValue: one per column of the vindex; DestIn: the list
-	ID     []byte         // DestPinned
-	Shard  string         // DestOneShard
-	Heads  []string       // DestHeads: the keyspaces
-	Strict bool           // a value that no shard can hold is an error; otherwise any shard gives the empty answer
+	Kind      DestKind
+	Vindex    vindex.Vindex  // DestValue, DestIn: functional, multi-column or lookup
+	Lookup    *vschema.Table // the table behind a lookup vindex; nil for others
+	Values    []ValueRef     // DestValue: one per column of the vindex; DestIn: the list
+	ID        []byte         // DestPinned
+	Shard     string         // DestOneShard
+	Keyspaces []string       // DestEachKeyspace
+	Strict    bool           // an unmappable value is an error; otherwise any shard returns the empty result
 }
 
-// Route runs a text on shards; its rows are theirs, one shard after the other.
+// Route runs a query on one or more shards and concatenates their rows.
 type Route struct {
-	Keyspace string
-	Dest     Dest
-	Text     *Text
-	Split    bool // each shard gets only its own members of the text's IN list
-	Write    bool
-	Lock     bool     // takes row locks
-	Hidden   int      // columns appended for merging, at the end of each row
-	Copies   []*Route // of a write: the same one in other keyspaces, in the same transaction
-	FirstOK  bool     // affected rows count once: each shard changes the same rows (reference tables)
+	Keyspace  string
+	Dest      Dest
+	Text      *Text
+	Split     bool // each shard receives only its own values from the IN list
+	Write     bool
+	Lock      bool     // takes row locks
+	Hidden    int      // columns appended for merging, at the end of each row
+	Copies    []*Route // the same write in other keyspaces, in the same transaction
+	CountOnce bool     // count affected rows once, not per shard (reference tables)
 }
 
-// Column is the index of a column of a row: from the start when it is >= 0, from the end when negative (-1 is the
-// last). Indexes from the end are needed because the width of * is not known when planning.
+// Column is a column index. A negative index counts from the end of the row, where -1 is the last column. This is needed because the width of * is unknown at planning time.
 type Column int
 
 // Key is a column that rows are compared by.
 type Key struct {
 	Col    Column
 	Weight Column // column with the server's weight string of Col; NoColumn when there is none
-	Number int    // of Weight among the text's sort keys, for Filling.Plus; -1 when it has none
+	Number int    // sort key index for Bindings.NumericKeys, or -1
 	Desc   bool
 }
 
-// NoColumn stands for a column that is absent.
+// NoColumn denotes an absent column.
 const NoColumn Column = 1 << 30
 
-// Merge joins the rows of the shards, each ordered by Keys, to one ordered stream.
+// Merge merge-sorts the shards' results, each of which is already ordered by Keys.
 type Merge struct {
 	Input *Route
 	Keys  []Key
 }
 
-// Dedup passes the first of the rows that are equal by Keys, of which there is at least one.
+// Dedup returns only the first of each set of rows with equal Keys. Keys must not be empty.
 type Dedup struct {
 	Input Op
 	Keys  []Key
 }
 
-// AggKind is how partial values of one column become one.
+// AggKind specifies how the partial values of a column are combined.
 type AggKind uint8
 
 // Kinds of aggregates.
@@ -96,7 +95,7 @@ const (
 	AggCountDistinct // from the columns Args
 	AggSumDistinct
 	AggAvgDistinct
-	AggConcat // texts joined by commas, as GROUP_CONCAT without an order does
+	AggConcat // comma-joined, like GROUP_CONCAT without ORDER BY
 )
 
 // Agg merges one column of a Group.
@@ -104,14 +103,13 @@ type Agg struct {
 	Kind   AggKind
 	Col    Column
 	Weight Column // AggMin, AggMax: weight string of Col
-	Sum    Column // AggAvg; AggSum: what to add instead of Col, with more digits, or NoColumn
+	Sum    Column // AggAvg: partial sum; AggSum: a more precise Col, or NoColumn
 	Count  Column // AggAvg
-	Args   []Key  // distinct ones: the argument columns
-	Exact  bool   // averages: with all digits that servers compute with, more than they show
+	Args   []Key  // argument columns of a DISTINCT aggregate
+	Exact  bool   // averages: use the server's internal precision
 }
 
-// Group merges the rows of the shards that are equal by Keys into one. Without Keys there is exactly one group, even
-// when no row comes.
+// Group combines rows with equal Keys from all shards into one row. Without Keys it produces exactly one group, even for empty input.
 type Group struct {
 	Input  Op
 	Keys   []Key
@@ -131,27 +129,25 @@ type Strip struct {
 	Hidden int
 }
 
-// Limit skips Offset rows and passes Count. Count -1 has no limit.
+// Limit skips Offset rows and returns up to Count rows. A Count of -1 means no limit.
 type Limit struct {
 	Input         Op
 	Count, Offset int64
 	CalcFound     bool // all rows are counted, for FOUND_ROWS()
-	Open          bool // the numbers are parameters: the plan says where the statement goes, and can't be run
+	Parameterized bool // Count or Offset is a parameter; the plan gives routing but cannot run
 }
 
-// Finish runs a statement over the rows of its input, on any shard of the keyspace: what the gateway does not
-// compute itself (HAVING, expressions over aggregates) is computed by a server. The input's rows stand in the text
-// as the table Name with columns c0, c1, ...
+// Finish runs a final query over its input rows on any shard of the keyspace. This lets a server evaluate the parts that the gateway cannot, such as HAVING and expressions over aggregates. The input rows are inlined as the derived table FinishName, with columns c0, c1, ...
 type Finish struct {
-	Input    Op
-	Keyspace string
-	Direct   []int    // for each column of the result: the input's column that it is; -1 for an expression
-	Inside   []int    // columns of the input that the statement orders by or computes with
-	Columns  int      // how many of the input's columns are passed on, from the start
-	Collate  []Column // for each column: where the name of its collation stands; NoColumn when it has none
-	Scale    []Column // columns of the input by whose digits numbers of the statement are rounded, for Filling.Scale
-	Head     *Text    // up to the table
-	Tail     *Text    // after the table
+	Input      Op
+	Keyspace   string
+	Direct     []int    // input column for each result column; -1 for an expression
+	ExprInputs []int    // input columns used in expressions or ORDER BY
+	Columns    int      // number of leading input columns to inline
+	Collate    []Column // per column, the column with its collation name, or NoColumn
+	Scale      []Column // input columns whose scales go into Bindings.Scale
+	Head       *Text    // text before the derived table
+	Tail       *Text    // text after the derived table
 }
 
 // Inputs implements Op.
@@ -186,11 +182,11 @@ func (f *Finish) Inputs() []Op { return []Op{f.Input} }
 
 // InsertValue is one column of one row of an Insert.
 type InsertValue struct {
-	Text    *Text    // as it was written; nil for the keyword DEFAULT
-	Value   ValueRef // set when Known
-	Known   bool     // the text is a constant
-	Alone   bool     // not a constant, but a server can compute it without the rest of the statement
-	Default bool     // the keyword DEFAULT
+	Text       *Text    // as it was written; nil for the keyword DEFAULT
+	Value      ValueRef // set when Known
+	Known      bool     // the text is a constant
+	Standalone bool     // not a constant, but a server can compute it without the rest of the statement
+	Default    bool     // the keyword DEFAULT
 }
 
 // Insert writes rows, each to its own shard.
@@ -199,12 +195,12 @@ type Insert struct {
 	Replace   bool
 	Ignore    bool
 	Upsert    bool     // with ON DUPLICATE KEY UPDATE
-	Head      *Text    // up to and without the column list
-	Columns   []string // as in the column list; nil when the table's own order has to be asked for
+	Head      *Text    // text before the column list
+	Columns   []string // nil if the table's column order must be queried
 	Rows      [][]InsertValue
-	Bulk      []parse.Span // a large statement's rows in batches, for BulkRows, instead of Rows
-	Select    *Plan        // INSERT .. SELECT: rows come from there
-	Tail      *Text        // after the rows, with ON DUPLICATE KEY
+	Bulk      []parse.Span // replaces Rows in a large statement; see BulkRows
+	Select    *Plan        // row source of INSERT ... SELECT
+	Tail      *Text        // text after the rows, including ON DUPLICATE KEY UPDATE
 	Returning bool
 }
 
@@ -216,15 +212,14 @@ func (i *Insert) Inputs() []Op {
 	return nil
 }
 
-// Owned is a lookup vindex whose rows a write has to keep.
+// Owned is an owned lookup vindex that a write must maintain.
 type Owned struct {
 	Vindex  vindex.Lookup
 	Table   *vschema.Table // the lookup table
-	Columns []string       // the owner's columns; in each row of Read their old values and, for an UPDATE, the new ones
+	Columns []string       // owner columns; Change.Read returns their old and, for UPDATE, new values
 }
 
-// Change is an UPDATE or DELETE of a table that owns lookup vindexes: the rows are read and locked first, their
-// lookup rows changed, then the statement is run.
+// Change is an UPDATE or DELETE of a table that owns lookup vindexes. The executor reads and locks the affected rows, updates their lookup rows, and then runs the statement.
 type Change struct {
 	Route   *Route
 	Table   *vschema.Table
@@ -237,17 +232,17 @@ type Change struct {
 // Inputs implements Op.
 func (c *Change) Inputs() []Op { return []Op{c.Route} }
 
-// Broadcast runs a text on every shard of a keyspace, as schema changes do.
+// Broadcast runs a statement, such as DDL, on every shard of a keyspace.
 type Broadcast struct {
-	Keyspace string
-	Text     *Text
-	Again    string // what to do after it has failed on some of the shards
+	Keyspace  string
+	Text      *Text
+	RetryHint string // instructions for the user after a partial failure
 }
 
 // Inputs implements Op.
 func (*Broadcast) Inputs() []Op { return nil }
 
-// Lines answers with rows of one text column that are part of the plan.
+// Lines returns a constant result set with one text column.
 type Lines struct {
 	Name string
 	Text []string
@@ -256,21 +251,21 @@ type Lines struct {
 // Inputs implements Op.
 func (*Lines) Inputs() []Op { return nil }
 
-// Note does nothing and succeeds, with a note among the statement's warnings.
+// Note is a no-op that succeeds and adds a note to the statement's warnings.
 type Note struct {
-	Code     uint16 // MySQL's number
+	Code     uint16 // MySQL error number
 	Text     string
-	Affected uint64 // as a server counts it
+	Affected uint64 // affected rows, as the server would report
 }
 
 // Inputs implements Op.
 func (*Note) Inputs() []Op { return nil }
 
-// NextValue takes values from a sequence.
+// NextValue allocates values from a sequence.
 type NextValue struct {
 	Sequence *vschema.Table
 	Count    int64
-	Name     string // of the result's column
+	Name     string // result column name
 }
 
 // Inputs implements Op.

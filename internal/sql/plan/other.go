@@ -8,31 +8,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// load plans LOAD DATA into a table whose rows are all on one shard. Into a sharded table the session itself reads
-// the file of a LOCAL one and inserts its rows.
+// load plans LOAD DATA into a table that is stored on one shard. For a sharded table, the session handles LOAD DATA LOCAL itself by reading the file and inserting the rows.
 func (b *builder) load(x *parse.LoadDataStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "LOAD DATA")
 	}
-	i, err := b.newInst(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
+	i, err := b.newRelation(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
 	if err != nil {
 		return nil, err
 	}
 	if i.table == nil {
-		return b.anywhere(Write, "a table of the system"), nil
+		return b.anyShardPlan(Write, "system table"), nil
 	}
-	f := &Fast{Keyspace: i.table.Keyspace.Name, Kind: Unsharded, Rewrite: b.qualify(x, []*inst{i}).rewrite(b.whole())}
+	f := &Fast{Keyspace: i.table.Keyspace.Name, Kind: Unsharded, Rewrite: b.qualify(x, []*relation{i}).rewrite(b.statementSpan())}
 	switch i.kind {
-	case instUnsharded:
-	case instPinned:
+	case relUnsharded:
+	case relPinned:
 		f.Kind, f.ID = Pinned, i.table.Pinned
 	default:
 		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file into a sharded table", "use LOAD DATA LOCAL or INSERT")
 	}
-	return &Plan{Class: Write, Fast: f, Guards: b.guards, Way: "push", Reason: "all rows of the table are on one shard"}, nil
+	return &Plan{Class: Write, Fast: f, Guards: b.guards, Strategy: "push", Reason: "all rows of the table are on one shard"}, nil
 }
 
-// show sends SHOW to one shard of the keyspace that it asks about.
+// show sends SHOW to one shard of the keyspace that the statement refers to.
 func (b *builder) show(x *parse.ShowStmt) (*Plan, error) {
 	ks := x.DB.Name
 	if ks == "" {
@@ -45,24 +44,24 @@ func (b *builder) show(x *parse.ShowStmt) (*Plan, error) {
 		}
 		ks = vt.Keyspace.Name
 	}
-	return b.onKeyspace(ks, Show, "every shard gives the same answer")
+	return b.onKeyspace(ks, Show, "every shard returns the same result")
 }
 
-// onKeyspace sends the statement to one shard of a keyspace; "" is the session's.
+// onKeyspace sends the statement to one shard of keyspace ks. An empty ks means the session's keyspace.
 func (b *builder) onKeyspace(ks string, c Class, reason string) (*Plan, error) {
 	if ks == "" || isSystemSchema(ks) {
-		return b.anywhere(c, reason), nil
+		return b.anyShardPlan(c, reason), nil
 	}
 	if b.keyspace(ks) == nil {
 		return nil, errcode.New(errcode.NoSuchKeyspace, ks)
 	}
 	if ks != b.env.Keyspace {
-		b.see(ks, "*")
+		b.recordTable(ks, "*")
 	}
-	return &Plan{Class: c, Fast: b.anyShard(ks), Way: "push", Reason: reason}, nil
+	return &Plan{Class: c, Fast: b.anyShard(ks), Strategy: "push", Reason: reason}, nil
 }
 
-// explain sends EXPLAIN and DESCRIBE to one shard that has part of the answer.
+// explain sends EXPLAIN or DESCRIBE to one of the relevant shards.
 func (b *builder) explain(x *parse.ExplainStmt) (*Plan, error) {
 	if x.Stmt == nil {
 		if x.Table.Name.Name != "" && b.env.Keyspace == "" && x.Table.Schema.Name == "" {
@@ -70,9 +69,9 @@ func (b *builder) explain(x *parse.ExplainStmt) (*Plan, error) {
 			if err != nil {
 				return nil, err
 			}
-			return b.onKeyspace(vt.Keyspace.Name, Show, "every shard gives the same answer")
+			return b.onKeyspace(vt.Keyspace.Name, Show, "every shard returns the same result")
 		}
-		return b.onKeyspace(x.Table.Schema.Name, Show, "every shard gives the same answer")
+		return b.onKeyspace(x.Table.Schema.Name, Show, "every shard returns the same result")
 	}
 	if x.Format == "PELORUS" {
 		return b.explainPlan(x)
@@ -82,16 +81,16 @@ func (b *builder) explain(x *parse.ExplainStmt) (*Plan, error) {
 		return b.explainAny(x)
 	}
 	f := *inner.Fast
-	p := &Plan{Class: Show, Fast: &f, Guards: b.guards, Way: "push", Reason: "explained where it would run"}
+	p := &Plan{Class: Show, Fast: &f, Guards: b.guards, Strategy: "push", Reason: "explained where it would run"}
 	if x.Analyze {
 		p.Class = inner.Class
 	}
 	return p, nil
 }
 
-// explainPlan answers EXPLAIN FORMAT=PELORUS with the plan itself; no server is asked.
+// explainPlan handles EXPLAIN FORMAT=PELORUS by returning the gateway's plan without contacting a server.
 func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
-	sub := &builder{src: b.src, slots: b.slots, env: b.env, part: x.BodySpan}
+	sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.BodySpan}
 	inner, err := sub.statement(x.Stmt)
 	if err != nil {
 		return nil, err
@@ -100,10 +99,10 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
 	lines := strings.Split(strings.TrimSuffix(inner.Explain(), "\n"), "\n")
-	return &Plan{Class: Show, Root: &Lines{Name: "plan", Text: lines}, NoCache: true, Way: "push", Reason: "no server is asked"}, nil
+	return &Plan{Class: Show, Root: &Lines{Name: "plan", Text: lines}, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
 }
 
-// explainAny explains a statement of several shards on one of them.
+// explainAny runs EXPLAIN for a multi-shard statement on one shard.
 func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 	a := &analysis{b: b}
 	if q, ok := x.Stmt.(parse.Query); ok {
@@ -112,7 +111,7 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 		}
 	}
 	if x.Analyze {
-		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE over several shards", "choose one shard with USE `KEYSPACE:SHARD`")
+		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards", "choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	ks := ""
 	for n := range sortedKeys(b.seen) {
@@ -120,36 +119,36 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 	}
 	p, err := b.onKeyspace(ks, Show, "explained on one of its shards")
 	if err == nil && p.Fast != nil {
-		p.Fast.Rewrite = b.qualify(x.Stmt, a.insts).rewrite(b.whole())
+		p.Fast.Rewrite = b.qualify(x.Stmt, a.relations).rewrite(b.statementSpan())
 	}
 	return p, err
 }
 
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
-	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && len(x.Words) > 0 && slices.Contains(compound, x.Words[0]) {
+	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && len(x.Words) > 0 && slices.Contains(compoundKeywords, x.Words[0]) {
 		return nil, errcode.New(errcode.Unsupported, "a compound statement in a sharded keyspace", "choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	if len(x.Tables) == 0 {
-		return b.anywhere(Other, "no table is named"), nil
+		return b.anyShardPlan(Other, "no table is named"), nil
 	}
 	keyspaces := map[string]bool{}
-	var first *inst
+	var first *relation
 	for i := range x.Tables {
-		in, err := b.newInst(&parse.TableRef{Span: x.Tables[i].Span, Table: x.Tables[i]})
+		in, err := b.newRelation(&parse.TableRef{Span: x.Tables[i].Span, Table: x.Tables[i]})
 		if err != nil {
 			return nil, err
 		}
 		if in.table == nil {
 			continue
 		}
-		if first == nil || in.kind == instSharded {
+		if first == nil || in.kind == relSharded {
 			first = in
 		}
 		keyspaces[in.table.Keyspace.Name] = true
 	}
 	if first == nil {
-		return b.anywhere(Other, "tables of the system"), nil
+		return b.anyShardPlan(Other, "system tables"), nil
 	}
 	if len(keyspaces) > 1 {
 		var list []string
@@ -160,22 +159,22 @@ func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
 	}
 	ks := first.table.Keyspace.Name
 	switch first.kind {
-	case instUnsharded:
-		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Unsharded}, Way: "push", Reason: "unsharded keyspace"}, nil
-	case instPinned:
-		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.table.Pinned}, Way: "push", Reason: "pinned table"}, nil
+	case relUnsharded:
+		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace"}, nil
+	case relPinned:
+		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.table.Pinned}, Strategy: "push", Reason: "pinned table"}, nil
 	}
 	return nil, errcode.New(errcode.Unsupported, strings.Join(x.Words, " "), "choose one shard with USE `KEYSPACE:SHARD`")
 }
 
-// compound are the first words of statements that have others inside, which are not looked at.
-var compound = []string{"BEGIN", "CASE", "FOR", "IF", "LOOP", "REPEAT", "WHILE"}
+// compoundKeywords lists the keywords that start a compound statement. The planner does not analyze the nested statements.
+var compoundKeywords = []string{"BEGIN", "CASE", "FOR", "IF", "LOOP", "REPEAT", "WHILE"}
 
-// under plans SET STATEMENT .. FOR as the statement that it has inside.
-func (b *builder) under(x *parse.SetStmt) (*Plan, error) {
+// setStatement plans SET STATEMENT ... FOR by planning the inner statement.
+func (b *builder) setStatement(x *parse.SetStmt) (*Plan, error) {
 	inner, err := b.statement(x.Body)
 	if err == nil && inner.Fast == nil {
-		err = errcode.New(errcode.Unsupported, "SET STATEMENT for a statement over several shards", "SET SESSION the variables first")
+		err = errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement", "set the variables with SET SESSION first")
 	}
 	return inner, err
 }
@@ -199,5 +198,5 @@ func (b *builder) do(x *parse.DoStmt) (*Plan, error) {
 			return nil, errcode.New(errcode.Unsupported, "DO with a subquery", "use SELECT")
 		}
 	}
-	return b.anywhere(Other, "no table is named"), nil
+	return b.anyShardPlan(Other, "no table is named"), nil
 }

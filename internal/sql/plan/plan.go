@@ -1,9 +1,6 @@
-// Package plan decides, for one parsed statement, which shards must run which text, and how their answers become
-// the one answer that a single server would have given. A plan is immutable, can be printed, and can be cached for
-// all statements of the same shape.
+// Package plan is the query planner. For a parsed statement, it determines which query each shard runs and how to combine their results into the result that a single server would return. A plan is immutable and printable, and can be cached for statements with the same fingerprint.
 //
-// It does not talk to servers, does not evaluate SQL expressions, and does not print trees: texts for shards are
-// the client's own bytes with small edits.
+// The planner does not contact servers or evaluate SQL expressions. It builds shard queries by applying small edits to the client's original text.
 package plan
 
 import (
@@ -12,20 +9,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Env is what a plan depends on besides the statement. Two statements of one shape share a plan only if their
-// Envs are equal.
+// Env contains the planner's inputs other than the statement. Statements with the same fingerprint can share a plan only if their Envs are equal.
 type Env struct {
 	VSchema     *vschema.Cluster
 	Keyspace    string // the session's default keyspace; "" when none was chosen
 	Mode        parse.Mode
 	SafeUpdates bool   // sql_safe_updates
-	ForcedShard string // the shard of USE ks:shard; everything goes there
+	ForcedShard string // the shard from USE ks:shard; receives every statement
 	Replica     bool   // reads go to replicas
-	TabletType  string // whose routing rules count: vschema.Primary if it is empty
-	Unbound     bool   // the statement's constants do not tell shards: some value of it is none that a vindex can map
+	TabletType  string // selects the routing rules; empty means vschema.Primary
+	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
 }
 
-// Class is the kind of a statement as far as a session must treat kinds differently.
+// Class is a category of statements that a session handles in the same way.
 type Class uint8
 
 // Classes of statements.
@@ -37,15 +33,15 @@ const (
 	Other
 )
 
-// String is the class in lower case.
+// String returns the class name in lower case.
 func (c Class) String() string {
 	return [...]string{"unknown", "read", "write", "ddl", "show", "other"}[min(int(c), 5)]
 }
 
-// Uses is a set of the session-wide facilities that a statement touches; the session pins or substitutes by it.
+// Uses is the set of session features that a statement uses. The session consults it to pin connections or substitute values.
 type Uses uint16
 
-// Facilities of a session.
+// Session features.
 const (
 	UsesLastInsertID   Uses = 1 << iota // LAST_INSERT_ID()
 	SetsLastInsertID                    // LAST_INSERT_ID(expr)
@@ -54,48 +50,45 @@ const (
 	CalcsFoundRows                      // SQL_CALC_FOUND_ROWS
 	UsesUserVars                        // @a
 	SetsUserVars                        // @a := 1, SELECT .. INTO @a, LOAD DATA .. (@a)
-	UsesLocks                           // GET_LOCK and its family
+	UsesLocks                           // GET_LOCK and related functions
 	UsesTempTable                       // CREATE or DROP TEMPORARY TABLE
 	UsesSystemVars                      // @@a
 	UsesConnectionID                    // CONNECTION_ID()
 	UsesDatabase                        // DATABASE(), SCHEMA()
-	MakesTempTable                      // CREATE TEMPORARY TABLE
-	UsesNondeterminism                  // RAND(), UUID() and others whose answers differ from server to server
-	CallsStored                         // functions that servers don't have built in: they may change the session as statements do
+	CreatesTempTable                    // CREATE TEMPORARY TABLE
+	UsesNondeterminism                  // RAND(), UUID() and others whose results differ between servers
+	CallsStored                         // stored or loadable functions, which may change session state
 )
 
-// Plan is how one statement, and every other of its shape, is run.
+// Plan describes how to run a statement and others with the same fingerprint.
 type Plan struct {
-	Class   Class
-	Fast    *Fast // the whole statement goes to one shard; nil otherwise
-	Root    Op    // the tree that package exec runs; nil when Fast is set
-	Guards  []Guard
-	NoCache bool     // good for this statement only
-	Tables  []string // "keyspace.table", sorted, of all tables that were found
-	Way     string   // "push", "scatter", "merge", "write": for EXPLAIN
-	Reason  string   // why this way, one clause
-	Locks   bool     // takes row locks: needs the primary
-	Uses    Uses
+	Class    Class
+	Fast     *Fast // the whole statement goes to one shard; nil otherwise
+	Root     Op    // the tree that package exec runs; nil when Fast is set
+	Guards   []Guard
+	NoCache  bool     // valid for this statement only
+	Tables   []string // all tables used, as sorted "keyspace.table" names
+	Strategy string   // "push", "scatter", "merge", "write": for EXPLAIN
+	Reason   string   // short explanation of Strategy
+	Locks    bool     // takes row locks: needs the primary
+	Uses     Uses
 
-	// What a transaction over several shards must know of its writes, because recovery runs them again. Inexact names what
-	// makes a second run do something else, "" for nothing; Draws says that this is, in part, what Draws lists; OrdersKeys
-	// that keys which the server makes follow the order of a query's rows.
-	Inexact           string
-	Draws, OrdersKeys bool
+	// These fields matter to cross-shard transactions, whose writes may be replayed during recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is empty. HasNondeterministicValues is true if NondeterministicCalls finds calls in the statement. OrderDependentKeys is true if server-generated keys depend on the row order of a query.
+	ReplayUnsafeReason                            string
+	HasNondeterministicValues, OrderDependentKeys bool
 }
 
-// Guard is a slot whose text is part of the plan: a statement of the same shape may use the plan only if its slot
-// holds the same text.
+// Guard is a slot whose text the plan depends on. A statement with the same fingerprint can reuse the plan only if that slot has the same text.
 type Guard struct {
 	Slot int
 	Text string
 }
 
-// Writes says whether the statement may change something.
+// Writes reports whether the statement may modify anything.
 func (p *Plan) Writes() bool { return p.Class != Read && p.Class != Show }
 
-// Fits reports whether a statement of the plan's shape has the texts that the plan depends on.
-func (p *Plan) Fits(src []byte, slots []parse.Slot) bool {
+// MatchesGuards reports whether a statement with the plan's fingerprint satisfies all its guards.
+func (p *Plan) MatchesGuards(src []byte, slots []parse.Slot) bool {
 	for _, g := range p.Guards {
 		if g.Slot >= len(slots) || string(src[slots[g.Slot].Start:slots[g.Slot].End]) != g.Text {
 			return false
@@ -104,13 +97,13 @@ func (p *Plan) Fits(src []byte, slots []parse.Slot) bool {
 	return true
 }
 
-// FastKind is how the one shard of a Fast plan is found.
+// FastKind specifies how the shard of a Fast plan is selected.
 type FastKind uint8
 
 // Kinds of Fast plans.
 const (
 	Unsharded FastKind = iota + 1 // the keyspace's only shard
-	AnyShard                      // whichever shard of the keyspace; of any keyspace when Keyspace is ""
+	AnyShard                      // any shard of Keyspace, or of any keyspace if that is ""
 	ByValue                       // the shard that holds Value (or Values)
 	Pinned                        // the shard that holds the keyspace id ID
 	OneShard                      // the shard named Shard
@@ -126,12 +119,11 @@ type Fast struct {
 	Values   []ValueRef         // ByValue with several columns, in the vindex's order
 	ID       []byte             // Pinned
 	Shard    string             // OneShard
-	Strict   bool               // ByValue: a value that no shard can hold is an error, as for an INSERT; otherwise any shard answers
-	Rewrite  *Text              // nil: the client's own bytes
+	Strict   bool               // ByValue: an unmappable value is an error (INSERT); otherwise use any shard
+	Rewrite  *Text              // nil to send the original text
 }
 
-// Build plans stmt, which is the tree of src; slots are those of src's fingerprint. Its errors carry codes of
-// package errcode. The plan keeps no reference to src.
+// Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan, error) {
 	b := &builder{src: src, slots: slots, env: env}
 	p, err := b.statement(stmt)
@@ -140,11 +132,11 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 	}
 	p.Uses |= UsesOf(stmt, env.Mode)
 	if p.Class == Write {
-		p.Inexact, p.OrdersKeys = inexact(stmt), ordersKeys(stmt)
-		p.Draws = p.Inexact != "" && len(Draws(stmt)) > 0
+		p.ReplayUnsafeReason, p.OrderDependentKeys = replayUnsafeReason(stmt), hasOrderDependentKeys(stmt)
+		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
-	p.NoCache = p.NoCache || b.open
+	p.NoCache = p.NoCache || b.needsParamValues
 	if p.Fast == nil && p.Guards == nil && !p.NoCache {
 		p.Guards = b.guards
 	}

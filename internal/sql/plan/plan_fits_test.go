@@ -28,7 +28,7 @@ func build(t testing.TB, sql string) (*plan.Plan, []parse.Slot) {
 	return p, slots
 }
 
-// TestCachedPlan uses plans for other statements of the same shape.
+// TestCachedPlan reuses plans for other statements with the same fingerprint.
 func TestCachedPlan(t *testing.T) {
 	for _, c := range []struct {
 		made, used string
@@ -43,13 +43,13 @@ func TestCachedPlan(t *testing.T) {
 	} {
 		p, _ := build(t, c.made)
 		_, slots, _ := parse.Fingerprint([]byte(c.used), parse.Mode{Version: 90700}, nil)
-		if got := p.Fits([]byte(c.used), slots); got != c.fits {
-			t.Errorf("the plan of %q for %q: fits is %v, want %v", c.made, c.used, got, c.fits)
+		if got := p.MatchesGuards([]byte(c.used), slots); got != c.fits {
+			t.Errorf("the plan of %q for %q: MatchesGuards is %v, want %v", c.made, c.used, got, c.fits)
 		}
 	}
 }
 
-// TestRewrittenText checks that a text made for one statement carries the literals of the other.
+// TestRewrittenText checks that a reused template renders the literals of the new statement.
 func TestRewrittenText(t *testing.T) {
 	p, _ := build(t, "select * from moved where moved.id = 3 and a = 'x'")
 	other := "select * from moved where moved.id = 44 and a = 'it''s'"
@@ -124,12 +124,12 @@ func TestMoreLiteralsThanSlots(t *testing.T) {
 func TestCachedInsert(t *testing.T) {
 	p, _ := build(t, "insert into customer (id, email, name) values (1, 'a', 'b'), (null, 'c', default)")
 	if p.NoCache {
-		t.Fatal("the plan is not kept")
+		t.Fatal("the plan is not cacheable")
 	}
 	const other = "insert into customer (id, email, name) values (7, 'x', 'y'), (null, 'z', default)"
 	_, slots, _ := parse.Fingerprint([]byte(other), parse.Mode{Version: 90700}, nil)
 	op, ok := p.Root.(*plan.Insert)
-	if !ok || !p.Fits([]byte(other), slots) {
+	if !ok || !p.MatchesGuards([]byte(other), slots) {
 		t.Fatalf("plan is\n%s", p.Explain())
 	}
 	v, err := op.Rows[0][0].Value.Resolve([]byte(other), slots, nil)
@@ -152,7 +152,7 @@ func TestResolveAllocatesNothing(t *testing.T) {
 	}
 }
 
-// FuzzBuild looks for panics, and for plans whose text does not come back as the client's when nothing is edited.
+// FuzzBuild checks that planning and rendering never panic, and that each plan has exactly one of Fast and Root.
 func FuzzBuild(f *testing.F) {
 	for _, sql := range []string{
 		"select a, count(*) from orders group by a having count(*) > 2 order by 1 limit 3, 4",
@@ -178,7 +178,7 @@ func FuzzBuild(f *testing.F) {
 			return
 		}
 		if p.Explain() == "" || (p.Fast == nil) == (p.Root == nil) {
-			t.Errorf("%q has neither or both of a shard and a tree", sql)
+			t.Errorf("%q: want exactly one of Fast and Root", sql)
 		}
 		if r, ok := p.Root.(*plan.Route); ok && !r.Split && r.Hidden == 0 && !p.NoCache {
 			_ = r.Text.Append(nil, src, slots)

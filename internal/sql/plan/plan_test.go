@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 
 func testCluster(t testing.TB) *vschema.Cluster {
 	t.Helper()
@@ -59,7 +59,7 @@ func explain(c *vschema.Cluster, sql string) string {
 	return p.Explain()
 }
 
-// TestGolden plans the statements of the files in testdata: each stands after "> ", its plan follows.
+// TestGolden plans the statements in the testdata files. Each statement is on a line that starts with "> " and is followed by its expected plan.
 func TestGolden(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {

@@ -2,25 +2,23 @@ package plan
 
 import "github.com/pelorusdb/pelorus/internal/sql/parse"
 
-// unrepeatable are the functions that answer otherwise when a statement is run again on the same rows, at the same time
-// by @@timestamp, by the same session. True: they only draw a value, wherever they are asked.
-var unrepeatable = map[string]bool{
+// nondeterministicFuncs lists the functions whose result can differ on replay, even with the same rows, session and @@timestamp. The value is true if the function only generates a value, so any server can evaluate it in advance.
+var nondeterministicFuncs = map[string]bool{
 	"UUID": true, "UUID_SHORT": true, "UUID_V4": true, "UUID_V7": true, "SYS_GUID": true, "RAND": true, "RANDOM_BYTES": true, "SYSDATE": true,
 	"LOAD_FILE": false, "NEXTVAL": false, "LASTVAL": false, "SETVAL": false,
 	"GET_LOCK": false, "RELEASE_LOCK": false, "RELEASE_ALL_LOCKS": false, "IS_FREE_LOCK": false, "IS_USED_LOCK": false,
 }
 
-// unrepeatableCall says whether a call is one of those. RAND(3) is the same each time.
-func unrepeatableCall(f *parse.FuncCall) bool {
-	_, ok := unrepeatable[f.Name]
+// isNondeterministic reports whether f is a nondeterministic call. RAND with a seed, such as RAND(3), is deterministic.
+func isNondeterministic(f *parse.FuncCall) bool {
+	_, ok := nondeterministicFuncs[f.Name]
 	return ok && f.Schema.Name == "" && (f.Name != "RAND" || len(f.Args) == 0)
 }
 
-// inexact names what in a write makes a second run of it, on the same rows, do something else than the first; "" for nothing.
-// What triggers and column defaults do is not seen here.
-func inexact(stmt parse.Statement) string {
+// replayUnsafeReason names the construct that could make a replay of the write on the same rows produce a different result. It returns "" if there is none. It cannot detect the effects of triggers or column defaults.
+func replayUnsafeReason(stmt parse.Statement) string {
 	found := ""
-	see := func(what string) {
+	record := func(what string) {
 		if found == "" {
 			found = what
 		}
@@ -29,21 +27,21 @@ func inexact(stmt parse.Statement) string {
 		switch x := n.(type) {
 		case *parse.FuncCall:
 			if x.Schema.Name != "" {
-				see("the stored function " + x.Name)
-			} else if unrepeatableCall(x) {
-				see(x.Name + "()")
+				record("the stored function " + x.Name)
+			} else if isNondeterministic(x) {
+				record(x.Name + "()")
 			}
 		case *parse.UpdateStmt:
 			if x.Limit != nil {
-				see("LIMIT")
+				record("LIMIT")
 			}
 		case *parse.DeleteStmt:
 			if x.Limit != nil {
-				see("LIMIT")
+				record("LIMIT")
 			}
 		case *parse.SelectStmt:
 			if x.Limit != nil {
-				see("LIMIT")
+				record("LIMIT")
 			}
 		}
 		return found == ""
@@ -51,27 +49,26 @@ func inexact(stmt parse.Statement) string {
 	return found
 }
 
-// ordersKeys says whether keys that the server makes for the rows follow the order in which a query yields them.
-func ordersKeys(stmt parse.Statement) bool {
+// hasOrderDependentKeys reports whether server-generated keys depend on the order in which a query returns rows.
+func hasOrderDependentKeys(stmt parse.Statement) bool {
 	ins, ok := stmt.(*parse.InsertStmt)
 	return ok && ins.Query != nil
 }
 
-// Draws lists the calls in the rows of an INSERT whose answers a replay would not get again, and which stand for one value
-// each: their arguments are constants, and a row is made once.
-func Draws(stmt parse.Statement) []*parse.FuncCall {
+// NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be replaced by a precomputed value. Such a call has constant arguments and is evaluated exactly once.
+func NondeterministicCalls(stmt parse.Statement) []*parse.FuncCall {
 	ins, ok := stmt.(*parse.InsertStmt)
 	if !ok {
 		return nil
 	}
 	var out []*parse.FuncCall
-	look := func(e parse.Expr) {
+	visit := func(e parse.Expr) {
 		parse.Walk(e, func(n parse.Node) bool {
 			f, ok := n.(*parse.FuncCall)
 			if _, isQuery := n.(parse.Query); isQuery {
 				return false
 			}
-			if ok && unrepeatableCall(f) && unrepeatable[f.Name] && constantArgs(f) {
+			if ok && isNondeterministic(f) && nondeterministicFuncs[f.Name] && constantArgs(f) {
 				out = append(out, f)
 				return false
 			}
@@ -80,11 +77,11 @@ func Draws(stmt parse.Statement) []*parse.FuncCall {
 	}
 	for _, row := range ins.Rows {
 		for _, v := range row.Values {
-			look(v)
+			visit(v)
 		}
 	}
 	for _, a := range ins.Set {
-		look(a.Value)
+		visit(a.Value)
 	}
 	return out
 }

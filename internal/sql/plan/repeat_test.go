@@ -7,8 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-func TestRepeat(t *testing.T) {
-	for _, c := range []struct{ sql, inexact, draws string }{
+func TestReplaySafety(t *testing.T) {
+	for _, c := range []struct{ sql, reason, calls string }{
 		{"INSERT INTO t VALUES (1, NOW(6), CONCAT('a', 'b'))", "", ""},
 		{"INSERT INTO t VALUES (1, UUID()), (2, CONCAT('x', UUID(), RAND()))", "UUID()", "UUID() UUID() RAND()"},
 		{"INSERT INTO t SET a = UUID_TO_BIN(UUID(), 1), b = SYSDATE(6)", "UUID()", "UUID() SYSDATE(6)"},
@@ -29,12 +29,12 @@ func TestRepeat(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", c.sql, err)
 		}
-		var draws []string
-		for _, f := range Draws(stmt) {
-			draws = append(draws, string(f.Range().Text([]byte(c.sql))))
+		var calls []string
+		for _, f := range NondeterministicCalls(stmt) {
+			calls = append(calls, string(f.Range().Text([]byte(c.sql))))
 		}
-		if got := inexact(stmt); got != c.inexact || strings.Join(draws, " ") != c.draws {
-			t.Errorf("%s: %q, draws %v; want %q, draws %s", c.sql, got, draws, c.inexact, c.draws)
+		if got := replayUnsafeReason(stmt); got != c.reason || strings.Join(calls, " ") != c.calls {
+			t.Errorf("%s: %q, calls %v; want %q, calls %s", c.sql, got, calls, c.reason, c.calls)
 		}
 	}
 }

@@ -10,73 +10,71 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// builder holds what the planning of one statement shares.
+// builder contains the state for planning one statement.
 type builder struct {
-	src    []byte
-	slots  []parse.Slot
-	env    Env
-	part   parse.Span // of the source that is planned, when it is not all of it
-	guards []Guard
-	seen   map[string]bool // "keyspace.table"
-	open   bool            // what its parameters are decides more than where it runs
-	scopes map[*parse.SelectStmt]*scope
+	src              []byte
+	slots            []parse.Slot
+	env              Env
+	subSpan          parse.Span // set when planning only a portion of src
+	guards           []Guard
+	seen             map[string]bool // "keyspace.table"
+	needsParamValues bool            // parameter values affect more than routing
+	scopes           map[*parse.SelectStmt]*scope
 }
 
-// instKind is what an item of a FROM clause is to routing.
-type instKind uint8
+// relationKind classifies a FROM clause item for routing.
+type relationKind uint8
 
 const (
-	instSharded   instKind = iota + 1
-	instPinned             // one keyspace id for the whole table
-	instReference          // the same rows on every shard of its keyspace
-	instUnsharded          // a keyspace of one shard
-	instSystem             // information_schema and its like: every server has its own
-	instDerived            // a subquery whose rows stay on the shards of its tables
-	instOpaque             // a subquery whose rows need all of its tables together
+	relSharded   relationKind = iota + 1
+	relPinned                 // one keyspace id for the whole table
+	relReference              // the same rows on every shard of its keyspace
+	relUnsharded              // a keyspace of one shard
+	relSystem                 // a per-server schema such as information_schema
+	relDerived                // a derived table that each shard can evaluate independently
+	relOpaque                 // a derived table that needs all of its input on one server
 )
 
-// inst is one use of a table or subquery in a FROM clause.
-type inst struct {
-	name    string // alias, or the table's name
-	schema  string // as the client may write it before the name
-	kind    instKind
-	ref     *parse.TableRef
-	table   *vschema.Table
-	vcols   []vcol
-	exports map[string]colKey // instDerived: what its columns are inside
-	all     *inst             // instDerived of SELECT * from one table
-	block   *block
+// relation is one occurrence of a table or derived table in a FROM clause.
+type relation struct {
+	name       string // alias, or the table's name
+	schema     string // the qualifier that column references may use
+	kind       relationKind
+	ref        *parse.TableRef
+	table      *vschema.Table
+	vindexes   []vindexColumns
+	exports    map[string]colKey // relDerived: underlying column for each output column
+	starSource *relation         // relDerived: the table, for SELECT * from a single table
+	block      *block
 }
 
-// vcol is a unique vindex over columns of an inst: equal columns mean the same shard.
-type vcol struct {
+// vindexColumns is a unique vindex on columns of a relation. Rows with equal values in these columns are on the same shard.
+type vindexColumns struct {
 	vindex  vindex.Vindex
 	columns []string // lower case
 }
 
-// colKey is a column of an inst.
+// colKey identifies a column of a relation.
 type colKey struct {
-	inst *inst
+	inst *relation
 	name string // lower case
 }
 
-// constraint says that a column has one of some constant values.
+// constraint restricts a column to a set of constant values.
 type constraint struct {
 	col    colKey
 	values []ValueRef
 	in     *parse.InExpr // nil for an equality
 }
 
-// block is a set of insts with the equalities that hold for all of their rows that matter. The equalities of a
-// parent hold in its children, not the other way round: the right side of a LEFT JOIN, and each subquery, is a
-// child.
+// block is a set of relations and the equalities that are true for all their qualifying rows. A parent's equalities apply in its children, but not the reverse. Each subquery and the right side of each LEFT JOIN is a child block.
 type block struct {
-	parent *block
-	place  string // for messages
-	sub    bool   // a subquery in an expression or in FROM
-	insts  []*inst
-	eqs    [][2]colKey
-	consts []constraint
+	parent    *block
+	location  string // for error messages
+	sub       bool   // a subquery in an expression or in FROM
+	relations []*relation
+	eqs       [][2]colKey
+	consts    []constraint
 }
 
 // within reports whether b is o or a descendant of o.
@@ -89,14 +87,14 @@ func (b *block) within(o *block) bool {
 	return false
 }
 
-// scope is where names of one SELECT are looked up.
+// scope resolves the names in one SELECT.
 type scope struct {
-	parent *scope
-	insts  []*inst
-	ctes   map[string]*parse.CTE
+	parent    *scope
+	relations []*relation
+	ctes      map[string]*parse.CTE
 }
 
-// table finds a table of the vschema and notes its use.
+// table looks up a table in the vschema and records its use.
 func (b *builder) table(t parse.TableName) (*vschema.Table, error) {
 	if t.Schema.Name == "" && b.env.Keyspace == "" && isSystemSchema(t.Name.Name) {
 		return nil, errcode.New(errcode.NoKeyspace)
@@ -108,19 +106,19 @@ func (b *builder) table(t parse.TableName) (*vschema.Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.see(vt.Keyspace.Name, vt.Name)
+	b.recordTable(vt.Keyspace.Name, vt.Name)
 	return vt, nil
 }
 
-// see notes the use of a table.
-func (b *builder) see(keyspace, table string) {
+// recordTable records that the statement uses a table.
+func (b *builder) recordTable(keyspace, table string) {
 	if b.seen == nil {
 		b.seen = map[string]bool{}
 	}
 	b.seen[keyspace+"."+table] = true
 }
 
-// isSystemSchema reports whether every server has the schema for itself.
+// isSystemSchema reports whether name is a system schema, of which each server has its own.
 func isSystemSchema(name string) bool {
 	switch strings.ToLower(name) {
 	case "information_schema", "performance_schema", "mysql", "sys":
@@ -129,8 +127,7 @@ func isSystemSchema(name string) bool {
 	return false
 }
 
-// system reports whether the name is that of a table of a system schema, and notes its use: not every user may read
-// every one. Of information_schema the servers themselves show each what he may see.
+// system reports whether t is in a system schema, and records its use for access control. It does not record information_schema, whose rows the server already filters by privilege.
 func (b *builder) system(t parse.TableName) bool {
 	schema := t.Schema.Name
 	if schema == "" {
@@ -140,18 +137,17 @@ func (b *builder) system(t parse.TableName) bool {
 		return false
 	}
 	if schema = strings.ToLower(schema); schema != "information_schema" {
-		b.see(schema, t.Name.Name)
+		b.recordTable(schema, t.Name.Name)
 	}
 	return true
 }
 
-// maskingPolicies is a table that servers have only with a component. mysqldump asks for it, and takes for an error if
-// the account may not read it, but not if there is none: a keyspace has no policies of its own.
+// maskingPolicies is a table that exists only with an optional server component. mysqldump queries it and tolerates a missing table, but fails if access is denied. A keyspace has no masking policies, so the planner reports the table as missing.
 const maskingPolicies = "column_masking_policy"
 
-// newInst describes one use of a table.
-func (b *builder) newInst(ref *parse.TableRef) (*inst, error) {
-	i := &inst{name: ref.Alias.Name, schema: ref.Table.Schema.Name, ref: ref}
+// newRelation creates the relation for one table reference.
+func (b *builder) newRelation(ref *parse.TableRef) (*relation, error) {
+	i := &relation{name: ref.Alias.Name, schema: ref.Table.Schema.Name, ref: ref}
 	if i.name == "" {
 		i.name = ref.Table.Name.Name
 	} else {
@@ -161,7 +157,7 @@ func (b *builder) newInst(ref *parse.TableRef) (*inst, error) {
 		if strings.EqualFold(ref.Table.Name.Name, maskingPolicies) {
 			return nil, errcode.New(errcode.NoSuchTable, "performance_schema", maskingPolicies)
 		}
-		i.kind = instSystem
+		i.kind = relSystem
 		return i, nil
 	}
 	t, err := b.table(ref.Table)
@@ -173,8 +169,8 @@ func (b *builder) newInst(ref *parse.TableRef) (*inst, error) {
 	}
 	i.table = t
 	i.kind = kindOf(t)
-	if i.kind == instSharded {
-		i.vcols = uniqueVindexes(t)
+	if i.kind == relSharded {
+		i.vindexes = uniqueVindexes(t)
 		if len(t.ColumnVindexes) == 0 {
 			return nil, errcode.New(errcode.NoPrimaryVindex, t.Keyspace.Name, t.Name)
 		}
@@ -182,27 +178,26 @@ func (b *builder) newInst(ref *parse.TableRef) (*inst, error) {
 	return i, nil
 }
 
-func kindOf(t *vschema.Table) instKind {
+func kindOf(t *vschema.Table) relationKind {
 	switch {
 	case !t.Keyspace.Sharded:
-		return instUnsharded
+		return relUnsharded
 	case t.Reference:
-		return instReference
+		return relReference
 	case len(t.Pinned) > 0:
-		return instPinned
+		return relPinned
 	}
-	return instSharded
+	return relSharded
 }
 
-// uniqueVindexes lists the vindexes whose columns tell the shard of a row without a look at other tables; the
-// primary comes first.
-func uniqueVindexes(t *vschema.Table) []vcol {
-	var out []vcol
+// uniqueVindexes returns the unique vindexes of t that need no lookup, with the primary vindex first.
+func uniqueVindexes(t *vschema.Table) []vindexColumns {
+	var out []vindexColumns
 	for _, cv := range t.ColumnVindexes {
 		if !cv.Vindex.Unique() || cv.Vindex.NeedsLookup() {
 			continue
 		}
-		out = append(out, vcol{vindex: cv.Vindex, columns: lowerAll(cv.Columns)})
+		out = append(out, vindexColumns{vindex: cv.Vindex, columns: lowerAll(cv.Columns)})
 	}
 	return out
 }
@@ -215,7 +210,7 @@ func lowerAll(names []string) []string {
 	return out
 }
 
-// find resolves a column; ok is false when the vschema does not tell which table it belongs to.
+// find resolves a column. It returns false if the vschema does not determine which table the column belongs to.
 func (s *scope) find(c *parse.ColumnRef) (colKey, bool) {
 	for ; s != nil; s = s.parent {
 		if i := s.owner(c); i != nil {
@@ -225,13 +220,13 @@ func (s *scope) find(c *parse.ColumnRef) (colKey, bool) {
 	return colKey{}, false
 }
 
-// column is the key of the inst's column.
-func (i *inst) column(name string) colKey { return colKey{inst: i, name: strings.ToLower(name)} }
+// column returns the key for a column of the relation.
+func (i *relation) column(name string) colKey { return colKey{inst: i, name: strings.ToLower(name)} }
 
-// owner returns the inst of this scope alone that the column belongs to, nil when it is none or unknown.
-func (s *scope) owner(c *parse.ColumnRef) *inst {
+// owner returns the relation that has column c, without searching parent scopes. It returns nil if there is none or it cannot be determined.
+func (s *scope) owner(c *parse.ColumnRef) *relation {
 	if c.Table.Name.Name != "" {
-		for _, i := range s.insts {
+		for _, i := range s.relations {
 			if i.name == c.Table.Name.Name && (c.Table.Schema.Name == "" || i.schema == "" || i.schema == c.Table.Schema.Name) {
 				return i
 			}
@@ -239,14 +234,14 @@ func (s *scope) owner(c *parse.ColumnRef) *inst {
 		return nil
 	}
 	name := strings.ToLower(c.Name.Name)
-	if len(s.insts) == 1 {
-		if s.insts[0].lacks(name) {
+	if len(s.relations) == 1 {
+		if s.relations[0].lacks(name) {
 			return nil
 		}
-		return s.insts[0]
+		return s.relations[0]
 	}
-	var found *inst
-	for _, i := range s.insts {
+	var found *relation
+	for _, i := range s.relations {
 		if !i.has(name) {
 			continue
 		}
@@ -258,8 +253,8 @@ func (s *scope) owner(c *parse.ColumnRef) *inst {
 	return found
 }
 
-// has reports whether the inst surely has a column of the name.
-func (i *inst) has(name string) bool {
+// has reports whether the relation is known to have the column.
+func (i *relation) has(name string) bool {
 	if i.table != nil {
 		for _, cv := range i.table.ColumnVindexes {
 			for _, c := range cv.Columns {
@@ -277,30 +272,30 @@ func (i *inst) has(name string) bool {
 	if _, ok := i.exports[name]; ok {
 		return true
 	}
-	return i.all != nil && i.all.has(name)
+	return i.starSource != nil && i.starSource.has(name)
 }
 
-// lacks reports whether the inst surely has no column of the name.
-func (i *inst) lacks(name string) bool {
+// lacks reports whether the relation is known not to have the column.
+func (i *relation) lacks(name string) bool {
 	if i.table != nil {
 		return i.table.Authoritative && !i.has(name)
 	}
-	return i.kind == instDerived && i.all == nil && len(i.exports) > 0 && !i.has(name)
+	return i.kind == relDerived && i.starSource == nil && len(i.exports) > 0 && !i.has(name)
 }
 
-// equalities are the column classes and constants that hold in one block.
+// equalities contains the column equivalence classes of one block and their constant constraints.
 type equalities struct {
-	up     map[colKey]colKey
+	parent map[colKey]colKey
 	consts map[colKey][]constraint
 }
 
-// equalities collects what holds in the block.
+// equalities collects the equalities of the block and its ancestors.
 func (b *block) equalities() *equalities {
-	e := &equalities{up: map[colKey]colKey{}, consts: map[colKey][]constraint{}}
+	e := &equalities{parent: map[colKey]colKey{}, consts: map[colKey][]constraint{}}
 	for x := b; x != nil; x = x.parent {
 		for _, q := range x.eqs {
 			if r, s := e.root(q[0]), e.root(q[1]); r != s {
-				e.up[r] = s
+				e.parent[r] = s
 			}
 		}
 	}
@@ -315,7 +310,7 @@ func (b *block) equalities() *equalities {
 
 func (e *equalities) root(k colKey) colKey {
 	for {
-		next, ok := e.up[k]
+		next, ok := e.parent[k]
 		if !ok {
 			return k
 		}
@@ -333,13 +328,13 @@ func (e *equalities) value(k colKey) (ValueRef, bool) {
 	return ValueRef{}, false
 }
 
-// sameShard reports whether rows of x and y that meet in the block are always on one shard.
-func (b *builder) sameShard(x, y *inst, e *equalities) bool {
-	if x.kind == instPinned && y.kind == instPinned {
+// sameShard reports whether matching rows of x and y are always on the same shard, given the equalities e.
+func (b *builder) sameShard(x, y *relation, e *equalities) bool {
+	if x.kind == relPinned && y.kind == relPinned {
 		return string(x.table.Pinned) == string(y.table.Pinned)
 	}
-	for _, v := range x.vcols {
-		for _, w := range y.vcols {
+	for _, v := range x.vindexes {
+		for _, w := range y.vindexes {
 			if v.vindex == w.vindex && len(v.columns) == len(w.columns) && b.sameColumns(x, y, v, w, e) {
 				return true
 			}
@@ -348,7 +343,7 @@ func (b *builder) sameShard(x, y *inst, e *equalities) bool {
 	return false
 }
 
-func (b *builder) sameColumns(x, y *inst, v, w vcol, e *equalities) bool {
+func (b *builder) sameColumns(x, y *relation, v, w vindexColumns, e *equalities) bool {
 	for n := range v.columns {
 		kx, ky := colKey{x, v.columns[n]}, colKey{y, w.columns[n]}
 		if e.root(kx) == e.root(ky) {

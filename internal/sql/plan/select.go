@@ -12,58 +12,58 @@ type merger struct {
 	b      *builder
 	sel    *parse.SelectStmt
 	ed     *editor
-	v      *verdict
+	v      *routing
 	hidden []*Text // expressions appended to the select list
-	weight int     // hidden sort keys so far that may have to be asked for as numbers
+	weight int     // number of hidden sort keys that may need a numeric form
 	star   bool    // the select list has a star: columns after it are counted from the end
 }
 
 // selectPlan plans a SELECT over several shards.
-func (b *builder) selectPlan(a *analysis, in *arm, sel *parse.SelectStmt, v *verdict, ed *editor) (*Plan, error) {
+func (b *builder) selectPlan(a *analysis, in *arm, sel *parse.SelectStmt, v *routing, ed *editor) (*Plan, error) {
 	if sel.Into != nil {
-		return nil, errcode.New(errcode.Unsupported, "SELECT ... INTO over several shards", "name the sharding key in the WHERE clause")
+		return nil, errcode.New(errcode.Unsupported, "SELECT ... INTO across shards", "filter on the sharding key in the WHERE clause")
 	}
 	if sel.Procedure.End > sel.Procedure.Start {
-		return nil, errcode.New(errcode.Unsupported, "SELECT ... PROCEDURE over several shards", "run it on one shard: USE `KEYSPACE:SHARD`")
+		return nil, errcode.New(errcode.Unsupported, "SELECT ... PROCEDURE across shards", "run it on one shard: USE `KEYSPACE:SHARD`")
 	}
 	m := &merger{b: b, sel: sel, ed: ed, v: v}
 	for _, it := range sel.Items {
 		m.star = m.star || it.Star
 	}
-	if m.alone() {
+	if m.isSingleShard() {
 		return m.plan(m.route(), "push", v.reason), nil
 	}
 	if hasWindow(sel) || len(sel.Windows) > 0 {
 		return nil, errcode.New(errcode.AggregateScatter, "a window function")
 	}
-	whole := a.keepsShard(in)
-	if sel.Rollup { // the rows of totals would come from each shard
+	shardLocal := a.isShardLocal(in)
+	if sel.Rollup { // each shard would return its own super-aggregate rows
 		return nil, errcode.New(errcode.AggregateScatter, "WITH ROLLUP")
 	}
-	if !whole && (len(sel.GroupBy) > 0 || hasAggregate(sel)) {
+	if !shardLocal && (len(sel.GroupBy) > 0 || hasAggregate(sel)) {
 		return m.grouped()
 	}
-	return m.rows(whole)
+	return m.rows(shardLocal)
 }
 
-// alone reports whether the one value of a unique vindex leads to one shard at most.
-func (m *merger) alone() bool {
+// isSingleShard reports whether the destination resolves to at most one shard.
+func (m *merger) isSingleShard() bool {
 	d := m.v.dest
 	return d.Kind == DestPinned || d.Kind == DestOneShard || d.Kind == DestValue && d.Vindex != nil && d.Vindex.Unique() && d.single()
 }
 
-// single reports whether a vindex has all of its columns.
+// single reports whether d has values for all the vindex's columns.
 func (d *Dest) single() bool { return d.Lookup != nil || len(d.Values) > 0 }
 
-// plan finishes a plan.
-func (m *merger) plan(root Op, way, reason string) *Plan {
-	return &Plan{Root: root, Way: way, Reason: reason}
+// plan returns a Plan with the given root.
+func (m *merger) plan(root Op, strategy, reason string) *Plan {
+	return &Plan{Root: root, Strategy: strategy, Reason: reason}
 }
 
-// route compiles the text for the shards, with the hidden expressions.
+// route compiles the shard query, including the hidden expressions.
 func (m *merger) route() *Route {
-	if m.v.dest.Kind == DestHeads {
-		m.b.keepNames(m.ed, m.sel)
+	if m.v.dest.Kind == DestEachKeyspace {
+		m.b.preserveColumnNames(m.ed, m.sel)
 	}
 	for _, t := range m.hidden {
 		m.ed.insert(m.sel.ItemsEnd, ", ")
@@ -71,11 +71,11 @@ func (m *merger) route() *Route {
 	}
 	r := &Route{Keyspace: m.v.keyspace, Dest: m.v.dest, Hidden: len(m.hidden)}
 	m.splitIn(r)
-	r.Text = m.ed.compile(m.b.whole())
+	r.Text = m.ed.compile(m.b.statementSpan())
 	return r
 }
 
-// splitIn gives each shard only its own members of a top-level IN list.
+// splitIn splits a top-level IN list so that each shard receives only its own values.
 func (m *merger) splitIn(r *Route) {
 	if r.Dest.Kind != DestIn {
 		return
@@ -88,7 +88,7 @@ func (m *merger) splitIn(r *Route) {
 	r.Split = true
 }
 
-// putList makes the members of an IN list depend on the shard.
+// putList replaces the values of an IN list with a piece that is filled in per shard.
 func (e *editor) putList(in *parse.InExpr) {
 	list := piece{kind: pieceList}
 	for _, x := range in.List {
@@ -124,8 +124,8 @@ func topIn(e parse.Expr, values []ValueRef, b *builder) *parse.InExpr {
 	return nil
 }
 
-// hide appends an expression to the select list and returns its number.
-func (m *merger) hide(t *Text) int {
+// addHidden appends a hidden expression to the select list and returns its index.
+func (m *merger) addHidden(t *Text) int {
 	if fixed, ok := t.fixed(); ok {
 		for n, x := range m.hidden {
 			if old, ok := x.fixed(); ok && old == fixed {
@@ -137,8 +137,8 @@ func (m *merger) hide(t *Text) int {
 	return len(m.hidden) - 1
 }
 
-// hideWeight appends what orders rows by an expression, and returns its column and its number among such.
-func (m *merger) hideWeight(t *Text) (column, number int) {
+// addHiddenWeight appends a hidden weight string for t. It returns the index among the hidden expressions and the index among the sort keys.
+func (m *merger) addHiddenWeight(t *Text) (column, number int) {
 	fixed, isFixed := t.fixed()
 	for n, x := range m.hidden {
 		if len(x.pieces) != 1 || x.pieces[0].kind != pieceWeight || !isFixed {
@@ -150,13 +150,13 @@ func (m *merger) hideWeight(t *Text) (column, number int) {
 	}
 	p := piece{kind: pieceWeight, slot: m.weight, texts: []*Text{t}}
 	m.weight++
-	return m.hide(&Text{pieces: []piece{p}}), p.slot
+	return m.addHidden(&Text{pieces: []piece{p}}), p.slot
 }
 
-// text is the expression with the edits that fall into it.
+// text returns the text of e with its edits applied.
 func (m *merger) text(e parse.Expr) *Text { return m.ed.compile(e.Range()) }
 
-// wrap puts fixed text around a text.
+// wrap surrounds t with fixed text.
 func wrap(before string, t *Text, after string) *Text {
 	out := &Text{}
 	out.add(piece{kind: pieceFixed, fixed: before})
@@ -167,19 +167,19 @@ func wrap(before string, t *Text, after string) *Text {
 	return out
 }
 
-// col turns the number of a hidden expression into a column, once all of them are known.
+// col converts a hidden expression's index to a Column. Call it only after all hidden expressions have been added.
 func (m *merger) col(n int) Column { return Column(n - len(m.hidden)) }
 
 // sortKey is a key of ORDER BY before the hidden columns are numbered.
 type sortKey struct {
-	item   int // select item; -1: hidden column expr
+	item   int // select item index, or -1 to use the hidden column expr
 	expr   int
 	weight int
-	number int // of the weight; -1 when it is always a weight string
+	number int // sort key index; -1 if it is always a weight string
 	desc   bool
 }
 
-// key appends what is needed to compare rows by an expression.
+// key returns the sort key for e and adds the hidden columns that it needs.
 func (m *merger) key(e parse.Expr, desc bool) sortKey {
 	k := sortKey{item: -1, expr: -1, weight: -1, number: -1, desc: desc}
 	n := m.b.itemIndex(m.sel, e)
@@ -189,23 +189,23 @@ func (m *merger) key(e parse.Expr, desc bool) sortKey {
 			k.item = n
 		}
 	}
-	return m.compared(k, e)
+	return m.completeKey(k, e)
 }
 
-// compared completes the key of an expression.
-func (m *merger) compared(k sortKey, e parse.Expr) sortKey {
+// completeKey adds the hidden value and weight columns for e to k.
+func (m *merger) completeKey(k sortKey, e parse.Expr) sortKey {
 	if k.item < 0 {
-		k.expr = m.hide(m.text(e))
+		k.expr = m.addHidden(m.text(e))
 	}
 	t := m.text(e)
 	if len(m.sel.GroupBy) > 0 && !containsAggregate(e) {
 		t = minOf(e, t)
 	}
-	k.weight, k.number = m.hideWeight(t)
+	k.weight, k.number = m.addHiddenWeight(t)
 	return k
 }
 
-// keys numbers the columns of sort keys.
+// keys resolves sort keys to their final column indexes.
 func (m *merger) keys(list []sortKey) []Key {
 	out := make([]Key, 0, len(list))
 	for _, k := range list {
@@ -221,32 +221,31 @@ func (m *merger) keys(list []sortKey) []Key {
 	return out
 }
 
-// rows plans a SELECT without grouping over shards. whole says that no two shards have rows of one group, or equal
-// rows of a DISTINCT.
-func (m *merger) rows(whole bool) (*Plan, error) {
-	sel, way := m.sel, "scatter"
-	dedup := sel.Distinct && !whole
+// rows plans a SELECT that needs no cross-shard grouping. shardLocal is true if no group and no set of DISTINCT duplicates spans shards.
+func (m *merger) rows(shardLocal bool) (*Plan, error) {
+	sel, strategy := m.sel, "scatter"
+	dedup := sel.Distinct && !shardLocal
 	var order, distinct []sortKey
 	for _, o := range sel.OrderBy {
 		if isNullLiteral(o.Expr) {
 			continue
 		}
 		order = append(order, m.key(o.Expr, o.Desc))
-		// A shard's rows then differ by what orders them too, and rows that are equal without it come again.
+		// The hidden sort column takes part in the shard's DISTINCT, so a shard can return rows whose visible columns are equal.
 		dedup = dedup || sel.Distinct && m.b.itemIndex(sel, o.Expr) < 0
 	}
 	if dedup {
 		if m.star {
-			return nil, errcode.New(errcode.Unsupported, "SELECT DISTINCT * over several shards", "name the columns")
+			return nil, errcode.New(errcode.Unsupported, "SELECT DISTINCT * across shards", "list the columns explicitly")
 		}
 		for n, it := range sel.Items {
-			distinct = append(distinct, m.compared(sortKey{item: n, expr: -1, weight: -1, number: -1}, it.Expr))
+			distinct = append(distinct, m.completeKey(sortKey{item: n, expr: -1, weight: -1, number: -1}, it.Expr))
 		}
 	}
 	push := m.pushLimit
 	for _, k := range order {
 		if dedup && k.item < 0 {
-			// The shards' rows differ by a column that the answer lacks: no shard knows how many it has to send.
+			// Rows that differ only in a hidden column are deduplicated later, so the LIMIT cannot be pushed down.
 			push = func(l *parse.Limit, _ int64) { m.ed.replace(l.Span, "") }
 		}
 	}
@@ -257,19 +256,19 @@ func (m *merger) rows(whole bool) (*Plan, error) {
 	r := m.route()
 	var root Op = r
 	if len(order) > 0 {
-		root, way = &Merge{Input: r, Keys: m.keys(order)}, "merge"
+		root, strategy = &Merge{Input: r, Keys: m.keys(order)}, "merge"
 	}
 	if dedup {
-		root, way = &Dedup{Input: root, Keys: m.keys(distinct)}, "merge"
+		root, strategy = &Dedup{Input: root, Keys: m.keys(distinct)}, "merge"
 	}
 	if limit != nil {
 		limit.Input = root
-		root, way = limit, "merge"
+		root, strategy = limit, "merge"
 	}
 	if r.Hidden > 0 {
 		root = &Strip{Input: root, Hidden: r.Hidden}
 	}
-	return m.plan(root, way, m.v.reason), nil
+	return m.plan(root, strategy, m.v.reason), nil
 }
 
 func isNullLiteral(e parse.Expr) bool {
@@ -277,7 +276,7 @@ func isNullLiteral(e parse.Expr) bool {
 	return ok && lit.Kind == parse.LitNull
 }
 
-// limit reads the LIMIT clause; push is called with its span and the count that each shard has to return.
+// limit plans the LIMIT clause. It calls push with the clause and the number of rows that each shard must return.
 func (m *merger) limit(push func(*parse.Limit, int64)) (*Limit, error) {
 	l := m.sel.Limit
 	if l == nil {
@@ -295,23 +294,22 @@ func (m *merger) limit(push func(*parse.Limit, int64)) (*Limit, error) {
 	switch {
 	case out.CalcFound:
 		m.ed.replace(l.Span, "")
-	case push != nil && out.Count >= 0 && !out.Open:
+	case push != nil && out.Count >= 0 && !out.Parameterized:
 		push(l, out.Count+out.Offset)
 	}
 	return out, nil
 }
 
-// pushLimit lets each shard return no more rows than the whole answer could take from it.
+// pushLimit limits each shard to n rows, the most that it can contribute to the result.
 func (m *merger) pushLimit(l *parse.Limit, n int64) {
 	if l.Offset != nil {
 		m.ed.replace(l.Span, "LIMIT "+strconv.FormatInt(n, 10))
 	}
 }
 
-// readLimit returns the numbers of a LIMIT clause, which become part of the plan. Parameters are not known when a statement is
-// prepared; it is planned again with their values.
+// readLimit returns the values of a LIMIT clause and adds guards for them. Parameter values are unknown at prepare time, so such a statement is replanned when it is executed.
 func (b *builder) readLimit(l *parse.Limit) (*Limit, error) {
-	bad := errcode.New(errcode.Unsupported, "this form of LIMIT over several shards", "write LIMIT with plain numbers")
+	bad := errcode.New(errcode.Unsupported, "this form of LIMIT across shards", "write LIMIT with plain numbers")
 	if l.Raw {
 		return nil, bad
 	}
@@ -324,7 +322,7 @@ func (b *builder) readLimit(l *parse.Limit) (*Limit, error) {
 			continue
 		}
 		if _, ok := x.e.(*parse.Param); ok {
-			out.Open, b.open = true, true
+			out.Parameterized, b.needsParamValues = true, true
 			continue
 		}
 		lit, ok := x.e.(*parse.Literal)

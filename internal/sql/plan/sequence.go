@@ -8,8 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// nextValue plans SELECT NEXT [n] VALUES FROM seq and SELECT NEXT VALUE FOR seq of a sequence of the vschema; nil for
-// every other statement, sequences of the servers included.
+// nextValue plans SELECT NEXT [n] VALUES FROM seq and SELECT NEXT VALUE FOR seq for a vschema sequence. It returns nil for any other statement, including one that uses a native server sequence.
 func (b *builder) nextValue(q parse.Query) (*Plan, error) {
 	sel, ok := q.(*parse.SelectStmt)
 	if !ok || len(sel.Items) != 1 {
@@ -31,7 +30,7 @@ func (b *builder) nextValue(q parse.Query) (*Plan, error) {
 		if len(f.Args) == 1 {
 			n, err := strconv.ParseInt(string(f.Args[0].Range().Text(b.src)), 10, 64)
 			if err != nil {
-				return nil, errcode.New(errcode.Unsupported, "NEXT ? VALUES", "write the number into the statement")
+				return nil, errcode.New(errcode.Unsupported, "NEXT ? VALUES", "specify the count as a literal")
 			}
 			op.Count = n
 			b.guard(f.Args[0].Range())
@@ -54,10 +53,10 @@ func (b *builder) nextValue(q parse.Query) (*Plan, error) {
 	}
 	if t.Type != vschema.TypeSequence {
 		if f.Name == "NEXT VALUES" {
-			return nil, errcode.New(errcode.SequenceMissing, t.String(), "the vschema does not say that it is a sequence")
+			return nil, errcode.New(errcode.SequenceMissing, t.String(), "the vschema does not declare it as a sequence")
 		}
 		return nil, nil
 	}
 	op.Sequence = t
-	return &Plan{Class: Write, Root: op, Way: "write", Reason: "values of a sequence"}, nil
+	return &Plan{Class: Write, Root: op, Strategy: "write", Reason: "values of a sequence"}, nil
 }

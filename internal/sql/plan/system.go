@@ -8,8 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// schemaColumn is the column by which a table of information_schema tells what database a row is of; "" for tables that
-// tell of the server.
+// schemaColumn returns the column of an information_schema table that contains the database name. It returns "" for server-wide tables.
 func schemaColumn(table string) string {
 	switch strings.ToUpper(table) {
 	case "SCHEMATA", "SCHEMATA_EXTENSIONS":
@@ -36,14 +35,13 @@ func schemaColumn(table string) string {
 	return ""
 }
 
-// systemSchemas are the databases that every server has for itself, as a list for IN.
+// systemSchemas lists the system schemas, formatted for an IN list.
 const systemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys'"
 
-// systemPlan plans a query of information_schema, where each server knows only its own keyspace (and has a database
-// that clients must not see): the servers of all keyspaces answer for one keyspace each. It returns nil for queries of anything else.
+// systemPlan plans an information_schema query, and returns nil for any other query. Each server knows only its own keyspace and has a sidecar database that clients must not see. One server per keyspace therefore returns the rows for that keyspace.
 func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
-	var tables []*inst
-	for _, i := range a.insts {
+	var tables []*relation
+	for _, i := range a.relations {
 		if i.table != nil {
 			return nil
 		}
@@ -55,14 +53,14 @@ func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
 		return nil
 	}
 	if ks := b.onlyKeyspace(tables); ks != "" {
-		b.see(ks, "information_schema")
-		return b.push(Read, &verdict{fast: b.anyShard(ks), reason: "the condition names the keyspace"}, b.qualify(q, a.insts).rewrite(b.whole()))
+		b.recordTable(ks, "information_schema")
+		return b.push(Read, &routing{fast: b.anyShard(ks), reason: "the condition names the keyspace"}, b.qualify(q, a.relations).rewrite(b.statementSpan()))
 	}
 	names := b.keyspaceNames()
-	if sel, ok := unparen(q).(*parse.SelectStmt); ok && in != nil && len(names) > 1 && slices.ContainsFunc(in.block.insts, func(i *inst) bool { return slices.Contains(tables, i) }) {
-		v := &verdict{keyspace: names[0], dest: Dest{Kind: DestHeads, Heads: names}, reason: "each keyspace tells of itself"}
+	if sel, ok := unparen(q).(*parse.SelectStmt); ok && in != nil && len(names) > 1 && slices.ContainsFunc(in.block.relations, func(i *relation) bool { return slices.Contains(tables, i) }) {
+		v := &routing{keyspace: names[0], dest: Dest{Kind: DestEachKeyspace, Keyspaces: names}, reason: "each keyspace returns its own metadata"}
 		guards := b.guards
-		p, err := b.selectPlan(a, in, sel, v, b.onlyOwn(a, q, tables, piece{kind: pieceSchemas}))
+		p, err := b.selectPlan(a, in, sel, v, b.filterSchemas(a, q, tables, piece{kind: pieceSchemas}))
 		if err == nil {
 			return p
 		}
@@ -76,14 +74,14 @@ func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
 	if isSystemSchema(ks) {
 		ks = ""
 	}
-	ed := b.onlyOwn(a, q, tables, piece{kind: pieceFixed, fixed: all})
-	b.keepNames(ed, q)
-	return b.push(Read, &verdict{fast: b.anyShard(ks), reason: "one server tells of itself"}, ed.rewrite(b.whole()))
+	ed := b.filterSchemas(a, q, tables, piece{kind: pieceFixed, fixed: all})
+	b.preserveColumnNames(ed, q)
+	return b.push(Read, &routing{fast: b.anyShard(ks), reason: "one server returns its own metadata"}, ed.rewrite(b.statementSpan()))
 }
 
-// schemaColumn is the inst's column of that name's function; "" if it is not a table of information_schema that has one.
-func (b *builder) schemaColumn(i *inst) string {
-	if i.kind != instSystem || i.ref == nil {
+// schemaColumn returns the relation's database name column, or "" if it is not an information_schema table with such a column.
+func (b *builder) schemaColumn(i *relation) string {
+	if i.kind != relSystem || i.ref == nil {
 		return ""
 	}
 	schema := i.ref.Table.Schema.Name
@@ -106,8 +104,8 @@ func (b *builder) keyspaceNames() []string {
 	return out
 }
 
-// onlyKeyspace returns the keyspace to whose rows the conditions bind each of the tables; "" when there is none.
-func (b *builder) onlyKeyspace(tables []*inst) string {
+// onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or "" if there is none.
+func (b *builder) onlyKeyspace(tables []*relation) string {
 	found := ""
 	var slots []int
 	for _, i := range tables {
@@ -130,8 +128,8 @@ func (b *builder) onlyKeyspace(tables []*inst) string {
 	return found
 }
 
-// onlyOwn puts in the place of each of the tables its rows of the databases that the piece lists.
-func (b *builder) onlyOwn(a *analysis, q parse.Query, tables []*inst, list piece) *editor {
+// filterSchemas replaces each table with a derived table that is restricted to the databases in list.
+func (b *builder) filterSchemas(a *analysis, q parse.Query, tables []*relation, list piece) *editor {
 	e := &editor{b: b}
 	for _, i := range tables {
 		t := i.ref.Table
@@ -143,8 +141,8 @@ func (b *builder) onlyOwn(a *analysis, q parse.Query, tables []*inst, list piece
 		}
 		e.put(t.Span, piece{kind: pieceFixed, fixed: head}, list, piece{kind: pieceFixed, fixed: tail})
 	}
-	for _, i := range a.insts {
-		if i.kind == instSystem && i.ref != nil && b.schemaColumn(i) == "" && i.ref.Table.Schema.Name == "" {
+	for _, i := range a.relations {
+		if i.kind == relSystem && i.ref != nil && b.schemaColumn(i) == "" && i.ref.Table.Schema.Name == "" {
 			e.insert(i.ref.Table.Start, quoteName(b.env.Keyspace)+".")
 		}
 	}
@@ -158,9 +156,8 @@ func (b *builder) onlyOwn(a *analysis, q parse.Query, tables []*inst, list piece
 	return e
 }
 
-// keepNames gives the columns of the answer the names that the client wrote: MariaDB's would be those of the subquery.
-// It is the last edit: texts of single expressions must not have it.
-func (b *builder) keepNames(e *editor, q parse.Query) {
+// preserveColumnNames aliases result columns to the names that the client wrote. MariaDB would otherwise use the derived table's spelling. This must be the last edit, so that the aliases are not copied into the text of individual expressions.
+func (b *builder) preserveColumnNames(e *editor, q parse.Query) {
 	sel, ok := unparen(q).(*parse.SelectStmt)
 	if !ok || !b.env.Mode.MariaDB {
 		return

@@ -7,24 +7,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Text is a statement for shards: pieces of the planned statement, the slots of the statement at hand, and at most
-// one list whose members depend on the shard. It is immutable.
+// Text is an immutable template for a shard query. It consists of fixed text from the planned statement, slots filled from the statement being executed, and at most one list whose values depend on the shard.
 type Text struct {
 	pieces []piece
 }
 
-// pieceKind tells the kinds of pieces apart.
+// pieceKind is the type of a template piece.
 type pieceKind uint8
 
 const (
-	pieceFixed   pieceKind = iota // the same for every statement of the shape
-	pieceSlot                     // the text of a slot
-	pieceList                     // the members of the IN list that belong to the shard
-	pieceSchemas                  // the databases that the shard tells of
-	pieceWeight                   // a hidden sort key: WEIGHT_STRING(fixed) or, for enumerations of MariaDB, fixed+0
-	pieceRound                    // before a number that is rounded to the digits that it has on the shards
-	pieceRounded                  // after it
-	pieceFamily                   // MySQL's text or MariaDB's
+	pieceFixed      pieceKind = iota // constant text
+	pieceSlot                        // the text of a slot
+	pieceList                        // the members of the IN list that belong to the shard
+	pieceSchemas                     // the databases that the shard reports in information_schema
+	pieceWeight                      // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
+	pieceRoundStart                  // opens a ROUND call to the scale reported by the shards
+	pieceRoundEnd                    // closes the ROUND call
+	pieceFlavor                      // alternative texts for MySQL and MariaDB
 )
 
 type piece struct {
@@ -34,25 +33,25 @@ type piece struct {
 	texts []*Text // members of the list, or the one expression of a weight
 }
 
-// Filling is what a Text needs to know to become a statement.
-type Filling struct {
-	Src   []byte
-	Slots []parse.Slot
-	List  []int  // indexes of the list's members to write; nil writes all
-	Own   string // the keyspace that the shard tells of; "" for none that the client may see
-	First bool   // the shard also tells of the system's databases
-	Plus  uint64 // bit n: the n-th hidden sort key as expr+0
-	Scale []int  // digits behind the point of the numbers that are rounded; -1 for those that are not decimals
-	Maria bool   // the server is a MariaDB
+// Bindings contains the values needed to render a Text as a statement.
+type Bindings struct {
+	Src           []byte
+	Slots         []parse.Slot
+	List          []int  // indexes of the list's members to write; nil writes all
+	Keyspace      string // the keyspace that the shard reports; "" if hidden from the client
+	SystemSchemas bool   // the shard also reports the system schemas
+	NumericKeys   uint64 // if bit n is set, hidden sort key n is rendered as expr+0
+	Scale         []int  // scale of each rounded number; -1 if it is not a DECIMAL
+	MariaDB       bool   // the target server is MariaDB
 }
 
-// Append writes the text for a statement of the plan's shape.
+// Append renders the template for a statement with the plan's fingerprint and appends it to dst.
 func (t *Text) Append(dst, src []byte, slots []parse.Slot) []byte {
-	return t.Fill(dst, Filling{Src: src, Slots: slots})
+	return t.Fill(dst, Bindings{Src: src, Slots: slots})
 }
 
-// Fill writes the text with the given choices.
-func (t *Text) Fill(dst []byte, f Filling) []byte {
+// Fill renders the template with the bindings f and appends it to dst.
+func (t *Text) Fill(dst []byte, f Bindings) []byte {
 	for i := range t.pieces {
 		p := &t.pieces[i]
 		switch p.kind {
@@ -63,22 +62,22 @@ func (t *Text) Fill(dst []byte, f Filling) []byte {
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
-			dst = append(dst, quoteText(f.Own)...)
-			if f.First {
+			dst = append(dst, quoteText(f.Keyspace)...)
+			if f.SystemSchemas {
 				dst = append(dst, ", "+systemSchemas...)
 			}
 		case pieceWeight:
 			dst = p.appendWeight(dst, f)
-		case pieceRound:
+		case pieceRoundStart:
 			if f.Scale[p.slot] >= 0 {
 				dst = append(dst, "ROUND("...)
 			}
-		case pieceRounded:
+		case pieceRoundEnd:
 			if n := f.Scale[p.slot]; n >= 0 {
 				dst = append(strconv.AppendInt(append(dst, ", "...), int64(n), 10), ')')
 			}
-		case pieceFamily:
-			if f.Maria {
+		case pieceFlavor:
+			if f.MariaDB {
 				dst = p.texts[1].Fill(dst, f)
 			} else {
 				dst = p.texts[0].Fill(dst, f)
@@ -88,7 +87,7 @@ func (t *Text) Fill(dst []byte, f Filling) []byte {
 	return dst
 }
 
-func (p *piece) appendList(dst []byte, f Filling) []byte {
+func (p *piece) appendList(dst []byte, f Bindings) []byte {
 	if f.List == nil {
 		for i, t := range p.texts {
 			if i > 0 {
@@ -107,8 +106,8 @@ func (p *piece) appendList(dst []byte, f Filling) []byte {
 	return dst
 }
 
-func (p *piece) appendWeight(dst []byte, f Filling) []byte {
-	if f.Plus&(1<<min(p.slot, 63)) != 0 {
+func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
+	if f.NumericKeys&(1<<min(p.slot, 63)) != 0 {
 		dst = append(dst, '(')
 		dst = p.texts[0].Fill(dst, f)
 		return append(dst, ")+0"...)
@@ -116,8 +115,7 @@ func (p *piece) appendWeight(dst []byte, f Filling) []byte {
 	return weightOf(p.texts[0]).Fill(dst, f)
 }
 
-// weightOf asks for the weight string of an expression, so that expressions that are equal for the server have equal
-// ones: a collation that ignores trailing blanks finds no difference to the trimmed text, and then that is taken.
+// weightOf returns a WEIGHT_STRING expression that is identical for values that the server considers equal. It trims trailing spaces if the collation ignores them, which it detects by comparing the value with its trimmed form.
 func weightOf(e *Text) *Text {
 	out := wrap("WEIGHT_STRING(IF(", e, " = RTRIM(")
 	out.append(e)
@@ -126,7 +124,7 @@ func weightOf(e *Text) *Text {
 	return out
 }
 
-// String is the text with slots as their numbers and without a shard's choice, for EXPLAIN of a plan alone.
+// String renders the template for EXPLAIN, with placeholders for slots and per-shard values.
 func (t *Text) String() string {
 	var out []byte
 	for i := range t.pieces {
@@ -142,11 +140,11 @@ func (t *Text) String() string {
 			out = append(out, "::own"...)
 		case pieceWeight:
 			out = append(out, "WEIGHT_STRING("+p.texts[0].String()+")"...)
-		case pieceRound:
+		case pieceRoundStart:
 			out = append(out, "ROUND("...)
-		case pieceRounded:
+		case pieceRoundEnd:
 			out = append(out, ", ::digits)"...)
-		case pieceFamily:
+		case pieceFlavor:
 			out = append(out, p.texts[0].String()...)
 		}
 	}
@@ -157,7 +155,7 @@ func (t *Text) String() string {
 type edit struct {
 	span  parse.Span
 	with  []piece
-	order int // position among edits at one place
+	order int // orders edits at the same offset
 }
 
 // editor collects edits of one statement and compiles them to a Text.
@@ -166,7 +164,7 @@ type editor struct {
 	edits []edit
 }
 
-// replace puts text, which becomes part of the plan, in the place of the span.
+// replace replaces the span with fixed text.
 func (e *editor) replace(s parse.Span, text string) {
 	e.put(s, piece{kind: pieceFixed, fixed: text})
 }
@@ -209,7 +207,7 @@ func (e *editor) compile(within parse.Span) *Text {
 	return t
 }
 
-// source appends the bytes [from, to) of the planned statement, slots apart.
+// source appends the bytes [from, to) of the planned statement, with a separate piece for each slot.
 func (t *Text) source(b *builder, from, to int) {
 	i := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
 	for ; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
@@ -222,7 +220,7 @@ func (t *Text) source(b *builder, from, to int) {
 	}
 }
 
-// add appends a piece and joins fixed ones.
+// add appends a piece, merging adjacent fixed pieces.
 func (t *Text) add(p piece) {
 	if p.kind == pieceFixed {
 		if p.fixed == "" {
@@ -236,17 +234,17 @@ func (t *Text) add(p piece) {
 	t.pieces = append(t.pieces, p)
 }
 
-// FixedText is a text without places to fill in.
+// FixedText returns a Text that has no placeholders.
 func FixedText(s string) *Text {
 	t := &Text{}
 	t.add(piece{kind: pieceFixed, fixed: s})
 	return t
 }
 
-// Empty reports whether the text has nothing in it.
+// Empty reports whether t has no pieces.
 func (t *Text) Empty() bool { return len(t.pieces) == 0 }
 
-// fixed returns a text that is the same for every statement; ok is false for others.
+// fixed returns the text of a constant template. ok is false for any other template.
 func (t *Text) fixed() (text string, ok bool) {
 	if len(t.pieces) != 1 || t.pieces[0].kind != pieceFixed {
 		return "", false

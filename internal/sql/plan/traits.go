@@ -6,19 +6,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// aggregates are the functions that work on a group of rows.
+// aggregates lists the aggregate functions.
 var aggregates = map[string]bool{
 	"COUNT": true, "SUM": true, "MIN": true, "MAX": true, "AVG": true, "BIT_AND": true, "BIT_OR": true, "BIT_XOR": true,
 	"GROUP_CONCAT": true, "STD": true, "STDDEV": true, "STDDEV_POP": true, "STDDEV_SAMP": true, "VARIANCE": true,
 	"VAR_POP": true, "VAR_SAMP": true, "JSON_ARRAYAGG": true, "JSON_OBJECTAGG": true, "ANY_VALUE": true, "ST_COLLECT": true,
 }
 
-// isAggregate reports whether a call works on a group of rows.
+// isAggregate reports whether f is an aggregate call.
 func isAggregate(f *parse.FuncCall) bool {
 	return f.Over == nil && f.Schema.Name == "" && aggregates[f.Name] && f.Name != "ANY_VALUE"
 }
 
-// containsAggregate reports whether an expression has an aggregate of its own block.
+// containsAggregate reports whether e contains an aggregate outside of subqueries.
 func containsAggregate(e parse.Expr) bool {
 	found := false
 	if e == nil {
@@ -47,7 +47,7 @@ func divides(e parse.Expr) bool {
 	return found
 }
 
-// hasAggregate reports whether a SELECT groups all of its rows into one by an aggregate.
+// hasAggregate reports whether a SELECT uses an aggregate outside of subqueries.
 func hasAggregate(sel *parse.SelectStmt) bool {
 	for _, it := range sel.Items {
 		if containsAggregate(it.Expr) {
@@ -62,10 +62,10 @@ func hasAggregate(sel *parse.SelectStmt) bool {
 	return containsAggregate(sel.Having)
 }
 
-// hasWindow reports whether a SELECT has a window function of its own.
+// hasWindow reports whether a SELECT uses a window function outside of subqueries.
 func hasWindow(sel *parse.SelectStmt) bool {
 	found := false
-	look := func(e parse.Expr) {
+	visit := func(e parse.Expr) {
 		if e == nil {
 			return
 		}
@@ -80,10 +80,10 @@ func hasWindow(sel *parse.SelectStmt) bool {
 		})
 	}
 	for _, it := range sel.Items {
-		look(it.Expr)
+		visit(it.Expr)
 	}
 	for _, o := range sel.OrderBy {
-		look(o.Expr)
+		visit(o.Expr)
 	}
 	return found
 }
@@ -103,7 +103,7 @@ func containsQuery(e parse.Expr) bool {
 	return found
 }
 
-// functionUses are the functions that touch the session.
+// functionUses maps functions to the session features that they use.
 var functionUses = map[string]Uses{
 	"FOUND_ROWS": UsesFoundRows, "ROW_COUNT": UsesRowCount,
 	"GET_LOCK": UsesLocks, "RELEASE_LOCK": UsesLocks, "RELEASE_ALL_LOCKS": UsesLocks, "IS_FREE_LOCK": UsesLocks, "IS_USED_LOCK": UsesLocks,
@@ -111,10 +111,10 @@ var functionUses = map[string]Uses{
 	"RAND": UsesNondeterminism, "UUID": UsesNondeterminism, "UUID_SHORT": UsesNondeterminism, "SYSDATE": UsesNondeterminism,
 }
 
-// Soils says whether others must not get the connection of such a statement as it leaves it.
-func (u Uses) Soils() bool { return u&(CallsStored|SetsUserVars) != 0 }
+// TaintsConnection reports whether the statement may leave session state on its connection, which must then be reset before another session uses it.
+func (u Uses) TaintsConnection() bool { return u&(CallsStored|SetsUserVars) != 0 }
 
-// UsesOf finds the facilities of the session that a statement touches.
+// UsesOf returns the session features that a statement uses.
 func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 	var u Uses
 	parse.Walk(stmt, func(n parse.Node) bool {
@@ -155,7 +155,7 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 				u |= UsesTempTable
 			}
 			if x.Temporary && x.Verb == "CREATE" {
-				u |= MakesTempTable
+				u |= CreatesTempTable
 			}
 		}
 		return true
@@ -178,8 +178,7 @@ func locks(q parse.Node) bool {
 	return found
 }
 
-// itemExpr returns what a key of ORDER BY or GROUP BY means: the select item that its number or alias names, or the
-// expression itself.
+// itemExpr resolves an ORDER BY or GROUP BY key. It returns the select item that the key refers to by position or alias, or else the key itself.
 func (b *builder) itemExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	if n := b.itemIndex(sel, e); n >= 0 && sel.Items[n].Expr != nil {
 		return sel.Items[n].Expr
@@ -187,7 +186,7 @@ func (b *builder) itemExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	return unparenExpr(e)
 }
 
-// itemIndex returns the select item that a key of ORDER BY or GROUP BY names or repeats; -1 for none.
+// itemIndex returns the index of the select item that an ORDER BY or GROUP BY key refers to or repeats, or -1.
 func (b *builder) itemIndex(sel *parse.SelectStmt, e parse.Expr) int {
 	e = unparenExpr(e)
 	if lit, ok := e.(*parse.Literal); ok && lit.Kind == parse.LitInt {
@@ -220,7 +219,7 @@ func (b *builder) itemIndex(sel *parse.SelectStmt, e parse.Expr) int {
 	return -1
 }
 
-// groupExpr returns what a key of GROUP BY means, as itemExpr does for ORDER BY.
+// groupExpr resolves a GROUP BY key, as itemExpr does for ORDER BY.
 func (b *builder) groupExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	if n := b.groupItem(sel, e); n >= 0 && sel.Items[n].Expr != nil {
 		return sel.Items[n].Expr
@@ -228,8 +227,7 @@ func (b *builder) groupExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	return unparenExpr(e)
 }
 
-// groupItem returns the select item that a key of GROUP BY names or repeats; -1 for none. Unlike in ORDER BY, a column of
-// the tables goes before an alias of the same name.
+// groupItem returns the index of the select item that a GROUP BY key refers to or repeats, or -1. Unlike in ORDER BY, a table column takes precedence over an alias with the same name.
 func (b *builder) groupItem(sel *parse.SelectStmt, e parse.Expr) int {
 	c, ok := unparenExpr(e).(*parse.ColumnRef)
 	if !ok || c.Table.Name.Name != "" || !b.hasColumn(sel, c.Name.Name) {
@@ -243,18 +241,17 @@ func (b *builder) groupItem(sel *parse.SelectStmt, e parse.Expr) int {
 	return -1
 }
 
-// hasColumn reports whether the tables of a SELECT surely have a column of the name: the vschema knows it, or the statement
-// uses it where aliases do not count.
+// hasColumn reports whether a table of the SELECT is known to have the column. It is known if the vschema lists it, or if the statement uses it where aliases are not visible.
 func (b *builder) hasColumn(sel *parse.SelectStmt, name string) bool {
 	if sc := b.scopes[sel]; sc != nil {
-		for _, i := range sc.insts {
+		for _, i := range sc.relations {
 			if i.has(strings.ToLower(name)) {
 				return true
 			}
 		}
 	}
 	found := false
-	look := func(n parse.Node) bool {
+	visit := func(n parse.Node) bool {
 		if _, isQuery := n.(parse.Query); isQuery {
 			return false
 		}
@@ -264,16 +261,16 @@ func (b *builder) hasColumn(sel *parse.SelectStmt, name string) bool {
 	}
 	for _, it := range sel.Items {
 		if it.Expr != nil {
-			parse.Walk(it.Expr, look)
+			parse.Walk(it.Expr, visit)
 		}
 	}
 	if sel.Where != nil {
-		parse.Walk(sel.Where, look)
+		parse.Walk(sel.Where, visit)
 	}
 	return found
 }
 
-// same reports whether two expressions are written alike; columns also match when only one names its table.
+// same reports whether two expressions are syntactically equal. A qualified column also matches the same column unqualified.
 func (b *builder) same(x, y parse.Expr) bool {
 	x, y = unparenExpr(x), unparenExpr(y)
 	cx, okX := x.(*parse.ColumnRef)
@@ -288,7 +285,7 @@ func (b *builder) same(x, y parse.Expr) bool {
 	if !parse.SameExpr(b.src, x, b.src, y) {
 		return false
 	}
-	if x.Range() != y.Range() { // in another statement of this shape their literals may differ
+	if x.Range() != y.Range() { // their literals may differ when the plan is reused
 		b.guard(x.Range())
 		b.guard(y.Range())
 	}

@@ -8,8 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// arms lists the SELECTs of a set operation from left to right. distinct says that equal rows of the whole are one;
-// ok is false when the operation cannot be done shard by shard.
+// arms lists the SELECTs of a set operation from left to right. distinct is true if the overall result must be deduplicated. ok is false if the shards cannot run the operation independently.
 func arms(q parse.Query) (list []*parse.SelectStmt, distinct, ok bool) {
 	switch x := unparen(q).(type) {
 	case *parse.SelectStmt:
@@ -29,15 +28,14 @@ func arms(q parse.Query) (list []*parse.SelectStmt, distinct, ok bool) {
 	return nil, false, false
 }
 
-// decideArms judges a set operation arm by arm: it can be done shard by shard when each arm can, and no arm has rows
-// that several shards would repeat.
-func (b *builder) decideArms(a *analysis, q parse.Query) (*verdict, error) {
+// routeSetOperation routes a set operation. The shards can run it independently if that is true of each arm and no arm would return the same rows from several shards.
+func (b *builder) routeSetOperation(a *analysis, q parse.Query) (*routing, error) {
 	list, _, ok := arms(q)
-	refused := errcode.New(errcode.Unsupported, "this set operation over several shards", "run its parts one by one, or bind all tables to one sharding key")
+	refused := errcode.New(errcode.Unsupported, "this set operation across shards", "run its queries separately, or filter all tables on the same sharding key value")
 	if !ok {
 		return nil, refused
 	}
-	var out *verdict
+	var out *routing
 	outer := withCTEs(nil, topWith(q))
 	for _, sel := range list {
 		arm := &analysis{b: b}
@@ -46,14 +44,14 @@ func (b *builder) decideArms(a *analysis, q parse.Query) (*verdict, error) {
 			return nil, err
 		}
 		arm.top, arm.scope = in.block, in.scope
-		if !hasData(arm.insts) || !arm.keepsShard(in) {
+		if !hasShardSpecificRows(arm.relations) || !arm.isShardLocal(in) {
 			return nil, refused
 		}
-		v, err := arm.decide()
+		v, err := arm.route()
 		if err != nil {
 			return nil, err
 		}
-		out = &verdict{keyspace: v.keyspace, dest: Dest{Kind: DestAll}, reason: "each shard does its part of the set operation"}
+		out = &routing{keyspace: v.keyspace, dest: Dest{Kind: DestAll}, reason: "each shard runs the set operation on its own rows"}
 	}
 	return out, nil
 }
@@ -72,23 +70,23 @@ func topWith(q parse.Query) *parse.With {
 }
 
 // unionPlan plans a set operation over several shards.
-func (b *builder) unionPlan(a *analysis, q parse.Query, v *verdict, ed *editor) (*Plan, error) {
+func (b *builder) unionPlan(a *analysis, q parse.Query, v *routing, ed *editor) (*Plan, error) {
 	list, distinct, _ := arms(q)
 	var order []parse.OrderItem
 	var limit *parse.Limit
 	var orderSpan parse.Span
 	op, ok := unparen(q).(*parse.SetOpStmt)
 	if !ok || list == nil {
-		return nil, errcode.New(errcode.Unsupported, "this query over several shards", "write it as one SELECT without outer parentheses")
+		return nil, errcode.New(errcode.Unsupported, "this query across shards", "write it as one SELECT without outer parentheses")
 	}
 	order, orderSpan, limit = op.OrderBy, op.OrderBySpan, op.Limit
 	r := &Route{Keyspace: v.keyspace, Dest: v.dest}
 	if !distinct && len(order) == 0 && limit == nil {
-		r.Text = ed.compile(b.whole())
-		return &Plan{Root: r, Way: "push", Reason: v.reason}, nil
+		r.Text = ed.compile(b.statementSpan())
+		return &Plan{Root: r, Strategy: "push", Reason: v.reason}, nil
 	}
 	if op.With != nil {
-		return nil, errcode.New(errcode.Unsupported, "WITH before an ordered or distinct set operation over several shards", "move the WITH into the parts")
+		return nil, errcode.New(errcode.Unsupported, "WITH before an ordered or distinct set operation across shards", "move the WITH clause into the individual queries")
 	}
 	names, err := b.resultNames(list[0])
 	if err != nil {
@@ -132,27 +130,27 @@ func (b *builder) unionPlan(a *analysis, q parse.Query, v *verdict, ed *editor) 
 		lim.Input = root
 		root = lim
 	}
-	return &Plan{Root: &Strip{Input: root, Hidden: r.Hidden}, Way: "merge", Reason: v.reason}, nil
+	return &Plan{Root: &Strip{Input: root, Hidden: r.Hidden}, Strategy: "merge", Reason: v.reason}, nil
 }
 
-// resultNames are the names that a set operation takes from its first SELECT.
+// resultNames returns the result column names of a set operation, which come from its first SELECT.
 func (b *builder) resultNames(sel *parse.SelectStmt) ([]string, error) {
 	names := make([]string, 0, len(sel.Items))
 	for _, it := range sel.Items {
 		if it.Star {
-			return nil, errcode.New(errcode.Unsupported, "* in an ordered or distinct set operation over several shards", "name the columns")
+			return nil, errcode.New(errcode.Unsupported, "* in an ordered or distinct set operation across shards", "list the columns explicitly")
 		}
 		name := it.Alias.Name
 		if name == "" {
 			name = parse.ColumnName(b.src, it, b.env.Mode)
-			b.guard(it.Expr.Range()) // an unnamed column is called what is written
+			b.guard(it.Expr.Range()) // the column name includes the expression's literals
 		}
 		names = append(names, name)
 	}
 	return names, nil
 }
 
-// wrapper puts a SELECT with sort keys around a query.
+// wrapper wraps a query in an outer SELECT that adds sort keys.
 type wrapper struct {
 	b       *builder
 	names   []string
@@ -183,10 +181,10 @@ func (w *wrapper) find(e parse.Expr) (int, error) {
 			return n - 1, nil
 		}
 	}
-	return 0, errcode.New(errcode.Unsupported, "ORDER BY an expression after a set operation over several shards", "order by columns of the result")
+	return 0, errcode.New(errcode.Unsupported, "ORDER BY an expression after a set operation across shards", "order by columns of the result")
 }
 
-// text is SELECT *, weights FROM (inner) ORDER BY .. LIMIT ..
+// text returns SELECT *, weights FROM (inner) ORDER BY ... LIMIT ...
 func (w *wrapper) text(inner *Text, order []parse.OrderItem, lim *Limit) *Text {
 	t := &Text{}
 	t.add(piece{kind: pieceFixed, fixed: "SELECT " + FinishName + ".*"})
@@ -197,18 +195,18 @@ func (w *wrapper) text(inner *Text, order []parse.OrderItem, lim *Limit) *Text {
 	t.add(piece{kind: pieceFixed, fixed: " FROM ("})
 	t.append(inner)
 	t.add(piece{kind: pieceFixed, fixed: ") AS " + FinishName})
-	lead := " ORDER BY "
+	sep := " ORDER BY "
 	for _, o := range order {
 		i, err := w.find(o.Expr)
 		if err != nil {
 			continue
 		}
-		key := lead + FinishName + "." + quoteName(w.names[i])
+		key := sep + FinishName + "." + quoteName(w.names[i])
 		if o.Desc {
 			key += " DESC"
 		}
 		t.add(piece{kind: pieceFixed, fixed: key})
-		lead = ", "
+		sep = ", "
 	}
 	if lim != nil && lim.Count >= 0 {
 		t.add(piece{kind: pieceFixed, fixed: " LIMIT " + strconv.FormatInt(lim.Count+lim.Offset, 10)})

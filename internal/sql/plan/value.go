@@ -8,22 +8,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// ValueRef says where a value stands in any statement of a plan's shape: in a slot, in a parameter, or nowhere
-// because it is part of the shape (NULL, TRUE).
+// ValueRef locates a value in any statement with the plan's fingerprint. The value is a slot, a parameter, or a constant that is part of the fingerprint, such as NULL or TRUE.
 type ValueRef struct {
 	Slot   int           // index of a slot; -1 for none
 	Param  int           // index of a parameter; -1 for none
-	Negate bool          // a minus sign stands before the slot
+	Negate bool          // a minus sign precedes the slot
 	Binary bool          // a string with the introducer _binary
 	Const  *vindex.Value // neither slot nor parameter
 	mode   parse.Mode
 }
 
-// ConstRef is a value that is part of the shape.
+// ConstRef returns a reference to a constant value.
 func ConstRef(v vindex.Value) ValueRef { return ValueRef{Slot: -1, Param: -1, Const: &v} }
 
-// Resolve returns the value in a statement of the plan's shape. The result may alias src; nothing is allocated for
-// plain numbers and strings without escapes.
+// Resolve returns the value in a statement with the plan's fingerprint. The result may alias src. Resolve does not allocate for plain numbers or for strings without escapes.
 func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value) (vindex.Value, error) {
 	switch {
 	case v.Const != nil:
@@ -73,7 +71,7 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 		}
 		return vindex.Value{Kind: kind, Raw: append([]byte{'-'}, raw...)}
 	}
-	// 9223372036854775807 has 19 digits: what is longer, or as long and greater, is unsigned.
+	// Integers greater than the maximum int64 are unsigned.
 	const maxInt = "9223372036854775807"
 	if kind == vindex.Int && (len(raw) > len(maxInt) || len(raw) == len(maxInt) && string(raw) > maxInt) {
 		kind = vindex.Uint
@@ -81,7 +79,7 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 	return vindex.Value{Kind: kind, Raw: raw}
 }
 
-// hexBit passes 0x.., x'..', 0b.. and b'..' on as written: whether they mean bytes or a number is the vindex's to say.
+// hexBit returns a hexadecimal or bit literal as written. The vindex decides whether it represents bytes or a number.
 func hexBit(raw []byte) vindex.Value {
 	mark := raw[0]
 	if mark == '0' {
@@ -108,7 +106,7 @@ func (b *builder) valueOf(e parse.Expr) (v ValueRef, ok bool) {
 		if !isLit || lit.Kind != parse.LitInt && lit.Kind != parse.LitDecimal && lit.Kind != parse.LitFloat {
 			return ValueRef{}, false
 		}
-		return b.beyond(ValueRef{Slot: lit.Slot, Param: -1, Negate: x.Op == "-", mode: b.env.Mode}, lit), true
+		return b.inlineIfNoSlot(ValueRef{Slot: lit.Slot, Param: -1, Negate: x.Op == "-", mode: b.env.Mode}, lit), true
 	case *parse.Literal:
 		switch x.Kind {
 		case parse.LitNull:
@@ -128,13 +126,13 @@ func (b *builder) valueOf(e parse.Expr) (v ValueRef, ok bool) {
 		default:
 			return ValueRef{}, false
 		}
-		return b.beyond(ref, x), true
+		return b.inlineIfNoSlot(ref, x), true
 	}
 	return ValueRef{}, false
 }
 
-// beyond makes the value of a literal part of the plan when the statement has more literals than slots.
-func (b *builder) beyond(v ValueRef, lit *parse.Literal) ValueRef {
+// inlineIfNoSlot stores a literal's value in the plan if the literal has no slot, which happens when the statement has too many literals.
+func (b *builder) inlineIfNoSlot(v ValueRef, lit *parse.Literal) ValueRef {
 	if lit.Slot >= 0 && lit.Slot < len(b.slots) {
 		return v
 	}
@@ -156,8 +154,7 @@ func (b *builder) beyond(v ValueRef, lit *parse.Literal) ValueRef {
 	return ConstRef(vindex.Value{Kind: val.Kind, Raw: append([]byte{}, val.Raw...)})
 }
 
-// sameValue reports whether two references surely hold the same value in this very statement; guard is true when
-// that is so only because of the texts in the slots.
+// sameValue reports whether two references are known to be equal in the current statement. guard is true if that depends on the contents of their slots.
 func (b *builder) sameValue(x, y ValueRef) (same, guard bool) {
 	if x.Slot == y.Slot && x.Param == y.Param && x.Const == nil && y.Const == nil {
 		return x.Negate == y.Negate, false
@@ -173,7 +170,7 @@ func (b *builder) sameValue(x, y ValueRef) (same, guard bool) {
 	return vx.Kind == vy.Kind && string(vx.Raw) == string(vy.Raw), true
 }
 
-// guard makes the text of every slot inside the span a part of the plan.
+// guard adds a Guard for every slot in the span, except comments.
 func (b *builder) guard(s parse.Span) {
 	for i, slot := range b.slots {
 		if int(slot.Start) >= s.Start && int(slot.End) <= s.End && slot.Kind != parse.SlotComment {
@@ -182,7 +179,7 @@ func (b *builder) guard(s parse.Span) {
 	}
 }
 
-// guardSlot makes the text of a slot a part of the plan. -1, the slot of a value that the shape has already, is none.
+// guardSlot adds a Guard for slot i. It ignores -1, which denotes a value that is already part of the fingerprint.
 func (b *builder) guardSlot(i int) {
 	if i < 0 {
 		return

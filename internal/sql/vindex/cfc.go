@@ -5,12 +5,11 @@ import (
 	"fmt"
 )
 
-// cfc is a composite of fixed-width parts in one column, each hashed on its own, so that values with a common prefix
-// lie in a common range. Without a hash the id is the value itself. A part's hash is never longer than the part.
+// cfc is a vindex on one column that concatenates fixed-width components. Each component is hashed separately, so values with a common prefix map to a common key range. A component's hash is truncated to the component's length. Without a hash, the keyspace ID is the value itself.
 type cfc struct {
 	base
 	add     func(dst, b []byte) []byte // nil: no hash
-	offsets []int                      // ends of all parts but the last; ascending; only with a hash
+	offsets []int                      // ascending end offsets of all but the last component; only with a hash
 }
 
 func newCFC(b base, p params) (Vindex, error) {
@@ -18,7 +17,7 @@ func newCFC(b base, p params) (Vindex, error) {
 	switch h := p["hash"]; h {
 	case "":
 		if p["offsets"] != "" {
-			return nil, fmt.Errorf("parameter offsets has a meaning only together with the parameter hash")
+			return nil, fmt.Errorf("parameter offsets is valid only together with the parameter hash")
 		}
 		return c, nil
 	case "md5":
@@ -60,7 +59,7 @@ func (c *cfc) Map(v Value, scratch []byte) (Dest, error) {
 	return destID(c.appendParts(scratch[:0], b))
 }
 
-// appendParts appends the hashes of b's parts; a b that ends within a fixed part leaves that part out.
+// appendParts appends the hash of each component of b. It omits an incomplete fixed-width component.
 func (c *cfc) appendParts(dst, b []byte) []byte {
 	from := 0
 	for _, to := range c.offsets {

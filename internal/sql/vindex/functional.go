@@ -12,7 +12,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// base is what every vindex of this package knows about itself.
+// base contains the fields common to all vindexes.
 type base struct {
 	name, typ string
 	cost      int
@@ -27,8 +27,8 @@ func (*base) NeedsLookup() bool { return false }
 // idBytes is the length of the keyspace id of a 64-bit vindex.
 const idBytes = 8
 
-// room returns n bytes of scratch, or new ones if it has fewer.
-func room(scratch []byte, n int) []byte {
+// scratchBytes returns the first n bytes of scratch, or allocates if scratch is too small.
+func scratchBytes(scratch []byte, n int) []byte {
 	if cap(scratch) >= n {
 		return scratch[:n]
 	}
@@ -56,14 +56,14 @@ func (d des64) encrypt(n uint64, out []byte) {
 
 func (d des64) decrypt(id []byte) (uint64, error) {
 	if len(id) != idBytes {
-		return 0, fmt.Errorf("keyspace id %x has %d bytes, one of vindex type hash has %d", id, len(id), idBytes)
+		return 0, fmt.Errorf("keyspace id %x has %d bytes, vindex type hash requires %d", id, len(id), idBytes)
 	}
 	var out [idBytes]byte
 	d.block.Decrypt(out[:], id)
 	return binary.BigEndian.Uint64(out[:]), nil
 }
 
-// hash spreads 64-bit numbers by des64. Negative numbers of signed type are taken as their two's complement.
+// hash distributes 64-bit numbers using des64. It uses the two's complement of negative numbers.
 type hash struct {
 	base
 	des des64
@@ -74,7 +74,7 @@ func (h *hash) Map(v Value, scratch []byte) (Dest, error) {
 	if !ok {
 		return Dest{}, nil
 	}
-	id := room(scratch, idBytes)
+	id := scratchBytes(scratch, idBytes)
 	h.des.encrypt(n, id)
 	return destID(id)
 }
@@ -89,7 +89,7 @@ func (h *hash) number(v Value) (uint64, bool) {
 
 func uintValue(n uint64) Value { return Value{Kind: Uint, Raw: strconv.AppendUint(nil, n, 10)} }
 
-// numeric takes the number itself, big-endian.
+// numeric uses the big-endian number as the keyspace ID.
 type numeric struct{ base }
 
 func (*numeric) Map(v Value, scratch []byte) (Dest, error) {
@@ -101,12 +101,12 @@ func (*numeric) Map(v Value, scratch []byte) (Dest, error) {
 }
 
 func bigEndian(n uint64, scratch []byte) []byte {
-	id := room(scratch, idBytes)
+	id := scratchBytes(scratch, idBytes)
 	binary.BigEndian.PutUint64(id, n)
 	return id
 }
 
-// reverseBits takes the number with its bits in reverse order, so that ascending numbers are spread.
+// reverseBits reverses the bits of the number, which spreads consecutive numbers across shards.
 type reverseBits struct{ base }
 
 func (*reverseBits) Map(v Value, scratch []byte) (Dest, error) {
@@ -125,7 +125,7 @@ func (*xxHash) Map(v Value, scratch []byte) (Dest, error) {
 	if err != nil {
 		return Dest{}, err
 	}
-	return destID(appendXX(room(scratch, idBytes)[:0], b))
+	return destID(appendXX(scratchBytes(scratch, idBytes)[:0], b))
 }
 
 func appendXX(dst, b []byte) []byte { return binary.LittleEndian.AppendUint64(dst, xxhash.Sum64(b)) }
@@ -138,7 +138,7 @@ func (*binaryMD5) Map(v Value, scratch []byte) (Dest, error) {
 	if err != nil {
 		return Dest{}, err
 	}
-	return destID(appendMD5(room(scratch, md5.Size)[:0], b))
+	return destID(appendMD5(scratchBytes(scratch, md5.Size)[:0], b))
 }
 
 func appendMD5(dst, b []byte) []byte {
@@ -146,7 +146,7 @@ func appendMD5(dst, b []byte) []byte {
 	return append(dst, sum[:]...)
 }
 
-// plainBytes ("binary") is the value's bytes themselves.
+// plainBytes is the "binary" vindex. It uses the value's bytes as the keyspace ID.
 type plainBytes struct{ base }
 
 func (*plainBytes) Map(v Value, _ []byte) (Dest, error) {
@@ -157,7 +157,7 @@ func (*plainBytes) Map(v Value, _ []byte) (Dest, error) {
 	return destID(b)
 }
 
-// null puts every row, NULL included, under one id in the first shard.
+// null maps every value, including NULL, to one keyspace ID in the first shard.
 type null struct{ base }
 
 func (*null) Map(_ Value, scratch []byte) (Dest, error) { return destID(append(scratch[:0], 0)) }

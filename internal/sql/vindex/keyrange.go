@@ -9,13 +9,12 @@ import (
 	"strings"
 )
 
-// KeyRange is a range of keyspace ids, compared as byte strings. Start is inclusive, empty for the lowest; End is
-// exclusive, empty for past the highest. The zero value is the whole range.
+// KeyRange is a range of keyspace IDs, compared as byte strings. Start is inclusive and End is exclusive. An empty bound is unbounded, so the zero value is the complete range.
 type KeyRange struct {
 	Start, End []byte
 }
 
-// maxBoundBytes bounds one end of a shard's name. Keyspace ids are 8 or 16 bytes; names are far shorter.
+// maxBoundBytes limits the length of each bound in a shard name. Keyspace IDs have 8 or 16 bytes, and typical bounds are much shorter.
 const maxBoundBytes = 64
 
 // ParseShardName reads a shard's name: "-80", "80-", "40-80", and "-" or "0" for the whole range. Bounds are whole bytes in hexadecimal.
@@ -62,25 +61,25 @@ func (r KeyRange) Name() string {
 	return hex.EncodeToString(r.Start) + "-" + hex.EncodeToString(r.End)
 }
 
-// Whole says whether the range holds every keyspace id.
-func (r KeyRange) Whole() bool { return len(r.Start) == 0 && len(r.End) == 0 }
+// IsComplete reports whether the range contains every keyspace ID.
+func (r KeyRange) IsComplete() bool { return len(r.Start) == 0 && len(r.End) == 0 }
 
-// Contains says whether the keyspace id lies in the range.
+// Contains reports whether id is in the range.
 func (r KeyRange) Contains(id []byte) bool {
 	return bytes.Compare(id, r.Start) >= 0 && (len(r.End) == 0 || bytes.Compare(id, r.End) < 0)
 }
 
-// Intersects says whether any keyspace id lies in both ranges.
+// Intersects reports whether the ranges overlap.
 func (r KeyRange) Intersects(o KeyRange) bool {
 	return (len(o.End) == 0 || bytes.Compare(r.Start, o.End) < 0) && (len(r.End) == 0 || bytes.Compare(o.Start, r.End) < 0)
 }
 
-// Covers says whether every keyspace id of o lies in r.
+// Covers reports whether r contains all of o.
 func (r KeyRange) Covers(o KeyRange) bool {
 	return bytes.Compare(r.Start, o.Start) <= 0 && (len(r.End) == 0 || len(o.End) > 0 && bytes.Compare(o.End, r.End) <= 0)
 }
 
-// Equal says whether both are the same range.
+// Equal reports whether r and o are the same range.
 func (r KeyRange) Equal(o KeyRange) bool {
 	return bytes.Equal(r.Start, o.Start) && bytes.Equal(r.End, o.End)
 }
@@ -101,7 +100,7 @@ func CompareRanges(a, b KeyRange) int {
 	return bytes.Compare(a.End, b.End)
 }
 
-// CheckPartition returns nil if the ranges together hold every keyspace id exactly once, else an error that names the first gap or overlap.
+// CheckPartition checks that the ranges cover every keyspace ID exactly once. The error describes the first gap or overlap.
 func CheckPartition(ranges []KeyRange) error {
 	if len(ranges) == 0 {
 		return fmt.Errorf("no shards: the whole range is missing")
@@ -125,10 +124,10 @@ func CheckPartition(ranges []KeyRange) error {
 	return nil
 }
 
-// MaxShards is the most shards that SplitEven makes: two bytes of bounds.
+// MaxShards is the maximum number of shards for SplitEven, whose bounds have at most two bytes.
 const MaxShards = 1 << 16
 
-// SplitEven cuts the whole range into n ranges of nearly equal width, with bounds of one byte up to 256 ranges and of two bytes above.
+// SplitEven divides the complete range into n ranges of nearly equal width. Bounds have one byte for up to 256 ranges and two bytes otherwise.
 func SplitEven(n int) ([]KeyRange, error) {
 	if n < 1 || n > MaxShards {
 		return nil, fmt.Errorf("cannot split a keyspace into %d shards: want 1 to %d", n, MaxShards)
@@ -151,7 +150,7 @@ func SplitEven(n int) ([]KeyRange, error) {
 	return ranges, nil
 }
 
-// prefixRange is the range of all ids that begin with prefix: from it to the next string of the same length. The whole range for an empty prefix.
+// prefixRange returns the range of keyspace IDs that start with prefix. It ends at the next byte string of the same length. An empty prefix yields the complete range.
 func prefixRange(prefix []byte) Dest {
 	end := slices.Clone(prefix)
 	for i := len(end) - 1; i >= 0; i-- {

@@ -24,8 +24,8 @@ func TestParseShardName(t *testing.T) {
 	}
 }
 
-// TestRangesTwin: Contains, Intersects and Covers against the plain definition over all ids of up to two bytes of a small alphabet.
-func TestRangesTwin(t *testing.T) {
+// TestRangesMatchReference compares Contains, Intersects and Covers with their definitions, for all IDs of up to two bytes from a small alphabet.
+func TestRangesMatchReference(t *testing.T) {
 	alphabet := []byte{0x00, 0x40, 0x80, 0xff}
 	ids := [][]byte{{}}
 	for _, a := range alphabet {
@@ -45,7 +45,7 @@ func TestRangesTwin(t *testing.T) {
 	}
 	for _, r := range ranges {
 		for _, o := range ranges {
-			// Each range's start is an id of the set, so a common id exists if and only if one of the set is common.
+			// Every range starts at an element of ids, so two ranges overlap exactly when they share such an element.
 			intersects, covers := false, len(r.End) == 0 || len(o.End) > 0 && string(o.End) <= string(r.End)
 			for _, id := range ids {
 				inR := string(id) >= string(r.Start) && (len(r.End) == 0 || string(id) < string(r.End))

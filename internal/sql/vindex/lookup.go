@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Lookup is a vindex whose mapping lies in the rows of a table; the executor reads and writes them.
+// Lookup is a vindex whose mapping is stored in a table. The executor reads and writes that table.
 type Lookup interface {
 	Vindex
 	Table() *LookupTable
 }
 
-// ReadLock is how the rows of a lookup table are locked when a transaction that writes reads them.
+// ReadLock specifies how a write transaction locks the lookup rows that it reads.
 type ReadLock uint8
 
-// Locks of lookup rows.
+// Lock modes for lookup rows.
 const (
 	LockExclusive ReadLock = iota // FOR UPDATE
 	LockShared                    // LOCK IN SHARE MODE
@@ -24,23 +24,23 @@ const (
 
 // LookupTable describes the table behind a lookup vindex. It is immutable.
 type LookupTable struct {
-	Keyspace    string   // of the table; empty: the keyspace is found by the table's name
-	Name        string   // of the table, without keyspace
+	Keyspace    string   // if empty, resolved from the table name
+	Name        string   // unqualified table name
 	FromColumns []string // hold the column values of the vindex
 	ToColumn    string   // holds the keyspace id (or its number, see EncodeID)
 	Unique      bool     // FromColumns are a unique key of the table
 
-	Consistent           bool // consistent_lookup: inserted before and deleted after the transaction of the owner's rows
-	Autocommit           bool // written outside the transaction; rows are never deleted, extra rows are harmless
-	MultiShardAutocommit bool // Autocommit, and one insert may commit on several shards one by one
+	Consistent           bool // consistent_lookup: insert before and delete after the owner's transaction
+	Autocommit           bool // written outside the transaction and never deleted; orphans are harmless
+	MultiShardAutocommit bool // like Autocommit, and shards may commit an insert independently
 	IgnoreNulls          bool // rows whose value is NULL have no lookup row
-	WriteOnly            bool // being filled: maintained, but reads go to all shards
-	NoVerify             bool // a value is not checked against the table when a row that does not own the vindex is inserted
-	BatchLookup          bool // many values may be read by one statement whatever their type
+	WriteOnly            bool // backfill in progress: maintained, but reads scatter
+	NoVerify             bool // inserts into non-owner tables are not verified
+	BatchLookup          bool // batch lookups regardless of the value type
 	ReadLock             ReadLock
 
 	numbers bool // ToColumn is an unsigned number: the keyspace id decrypted by "hash"
-	folded  bool // the (one) from column is the first 8 bytes of unicode_loose_md5 of the value, as a number
+	folded  bool // the from column stores the first 8 bytes of unicode_loose_md5 as a number
 	des     des64
 	fold    folder
 }
@@ -55,7 +55,7 @@ func (l *lookup) Unique() bool        { return l.table.Unique }
 func (l *lookup) NeedsLookup() bool   { return true }
 func (l *lookup) Table() *LookupTable { return &l.table }
 
-// lookupKind says what a lookup type means beyond its parameters.
+// lookupKind contains the properties implied by a lookup vindex type.
 type lookupKind struct{ unique, consistent, numbers, folded bool }
 
 func newLookup(b base, p params, kind lookupKind) (Vindex, error) {
@@ -131,8 +131,7 @@ func unquote(name string) string {
 	return name
 }
 
-// EncodeID returns what stands in ToColumn for a keyspace id: its bytes, or for the lookup_hash types the number that
-// "hash" maps to it; an error if there is none.
+// EncodeID returns the ToColumn value for a keyspace ID. For the lookup_hash types, this is the number that "hash" maps to the ID, or an error if there is none. Other types store the ID's bytes.
 func (t *LookupTable) EncodeID(id []byte) (Value, error) {
 	if !t.numbers {
 		return Value{Kind: Binary, Raw: id}, nil
@@ -144,7 +143,7 @@ func (t *LookupTable) EncodeID(id []byte) (Value, error) {
 	return uintValue(n), nil
 }
 
-// DecodeID returns the keyspace id for what was read from ToColumn. The id may alias v.
+// DecodeID returns the keyspace ID for a ToColumn value. The result may alias v.
 func (t *LookupTable) DecodeID(v Value) ([]byte, error) {
 	if v.Kind == Null {
 		return nil, fmt.Errorf("lookup table %s: column %s is NULL", t.Name, t.ToColumn)
@@ -165,8 +164,7 @@ func (t *LookupTable) DecodeID(v Value) ([]byte, error) {
 	return id, nil
 }
 
-// FromValue returns what stands in a from column for a column value: the value itself, or for the
-// lookup_unicodeloosemd5_hash types the number made of its folded text.
+// FromValue returns the value to store in a from column for v. This is v itself, except that the lookup_unicodeloosemd5_hash types store a numeric hash of its collation key.
 func (t *LookupTable) FromValue(v Value) (Value, error) {
 	if !t.folded || v.Kind == Null {
 		return v, nil
@@ -183,10 +181,9 @@ func (t *LookupTable) FromValue(v Value) (Value, error) {
 	return uintValue(binary.BigEndian.Uint64(md5)), nil
 }
 
-// The statements. Names are quoted and values are "?" placeholders, in the order said; NULLs never reach them: a NULL
-// value has no lookup row (IgnoreNulls), or is refused by the executor.
+// The following methods build SQL with quoted identifiers and "?" placeholders in the documented order. Values are never NULL: the executor either skips a NULL (IgnoreNulls) or rejects it.
 
-// SelectSQL reads the rows of n values of the first from column: columns (from, to), parameters the n values. With lock it takes the ReadLock.
+// SelectSQL returns a query that selects (from, to) for n values of the first from column. The parameters are the n values. If lock is true, the query applies ReadLock.
 func (t *LookupTable) SelectSQL(n int, lock bool) string {
 	var b strings.Builder
 	b.WriteString("select " + quote(t.FromColumns[0]) + ", " + quote(t.ToColumn) + " from " + t.quoted() + " where " + quote(t.FromColumns[0]))
@@ -201,8 +198,7 @@ func (t *LookupTable) SelectSQL(n int, lock bool) string {
 	return b.String()
 }
 
-// InsertSQL inserts n rows. Parameters for each row: all from columns, to. Rows should come sorted, so that two transactions lock
-// in one order. With Autocommit and without Unique a row that exists is written over; ignore leaves it as it is.
+// InsertSQL returns a statement that inserts n rows. The parameters for each row are the from columns followed by the to column. Callers should sort the rows so that transactions lock them in a consistent order. For a non-unique Autocommit table, the statement overwrites an existing row. With ignore, it leaves the row unchanged.
 func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 	var b strings.Builder
 	b.WriteString("insert ")
@@ -218,7 +214,7 @@ func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 	return b.String()
 }
 
-// DeleteSQL deletes the row of one full value and keyspace id. Parameters: all from columns, to. Not for Autocommit tables.
+// DeleteSQL returns a statement that deletes one lookup row. The parameters are the from columns followed by the to column. Do not use it for Autocommit tables.
 func (t *LookupTable) DeleteSQL() string {
 	return "delete from " + t.quoted() + t.whereFrom() + " and " + quote(t.ToColumn) + " = ?"
 }

@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-func lookupTable(t *testing.T, typ string, extra map[string]string) *LookupTable {
+func lookupTable(t *testing.T, typ string, overrides map[string]string) *LookupTable {
 	t.Helper()
 	ps := map[string]string{"table": "main.`by``name`", "from": "last, first", "to": "id"}
-	maps.Copy(ps, extra)
+	maps.Copy(ps, overrides)
 	return mustNew(t, typ, ps).(Lookup).Table()
 }
 
@@ -70,7 +70,7 @@ func TestLookupColumns(t *testing.T) {
 			t.Errorf("%s: NULL becomes %+v, %v", test.typ, from, err)
 		}
 		if _, err := table.DecodeID(Value{}); err == nil {
-			t.Errorf("%s: NULL is taken for a keyspace id", test.typ)
+			t.Errorf("%s: NULL is accepted as a keyspace id", test.typ)
 		}
 	}
 	numbers := lookupTable(t, "lookup_hash", one)

@@ -9,27 +9,25 @@ import (
 	"golang.org/x/text/language"
 )
 
-// folder makes the collation key of level 1 (letters without case, accents and width) that the unicode_loose vindexes hash.
-// Trailing spaces do not count, as in MySQL's PAD SPACE collations.
+// folder computes the level 1 collation key that the unicode_loose vindexes hash. The key ignores case, accents and width. It also ignores trailing spaces, like MySQL's PAD SPACE collations.
 type folder struct {
-	free chan *collation // idle ones; a collation is about 10 KB and not safe for concurrent use
-	// ascii holds the keys of the single ASCII characters. No contraction of the root order consists of ASCII alone, so that the
-	// key of an ASCII text is its characters' keys one after another.
+	free chan *collation // idle pool; each is about 10 KB and not safe for concurrent use
+	// ascii contains the key of each ASCII character. The root collation has no ASCII-only contractions, so the key of an ASCII string is the concatenation of these keys.
 	ascii *[utf8.RuneSelf][]byte
 }
 
 type collation struct {
 	collator *collate.Collator
 	buffer   collate.Buffer
-	key      []byte // of an ASCII text
+	key      []byte // buffer for the ASCII fast path
 }
 
 func newCollation() *collation {
-	// English, because Go's collation wants a language: its order at level 1 is the root order of Unicode.
+	// Package collate requires a language. At level 1, English matches the Unicode root collation.
 	return &collation{collator: collate.New(language.English, collate.Loose)}
 }
 
-// maxIdleCollations keeps idle memory of one vindex under a few hundred KB; more callers at once than that make their own.
+// maxIdleCollations limits the idle memory of one vindex to a few hundred KB. Additional concurrent callers allocate their own collation.
 const maxIdleCollations = 16
 
 func newFolder() folder {
@@ -39,19 +37,19 @@ func newFolder() folder {
 		c.buffer.Reset()
 		f.ascii[i] = bytes.Clone(c.collator.Key(&c.buffer, []byte{byte(i)}))
 	}
-	f.give(c)
+	f.put(c)
 	return f
 }
 
-// appendKey hands the collation key of text to add, which appends what it makes of it to dst and does not keep it.
+// appendKey passes the collation key of text to add, which appends its hash to dst. add must not retain the key.
 func (f folder) appendKey(dst, text []byte, add func(dst, key []byte) []byte) ([]byte, error) {
 	if !utf8.Valid(text) {
 		return nil, fmt.Errorf("value %.64q is not valid UTF-8, which a unicode_loose vindex needs", text)
 	}
-	c := f.take()
+	c := f.get()
 	dst = add(dst, f.keyOf(c, bytes.TrimRight(text, " ")))
-	if len(text) <= maxKeptText {
-		f.give(c)
+	if len(text) <= maxPooledTextLen {
+		f.put(c)
 	}
 	return dst, nil
 }
@@ -69,7 +67,7 @@ func (f folder) keyOf(c *collation, text []byte) []byte {
 	return c.key
 }
 
-func (f folder) take() *collation {
+func (f folder) get() *collation {
 	select {
 	case c := <-f.free:
 		return c
@@ -78,17 +76,17 @@ func (f folder) take() *collation {
 	}
 }
 
-// maxKeptText is the longest text after which a collation is kept: its buffers grow with the text (about 10 bytes for each of its own).
-const maxKeptText = 4 << 10
+// maxPooledTextLen is the longest input after which a collation returns to the pool. Its buffers grow by about 10 bytes per input byte.
+const maxPooledTextLen = 4 << 10
 
-func (f folder) give(c *collation) {
+func (f folder) put(c *collation) {
 	select {
 	case f.free <- c:
 	default:
 	}
 }
 
-// loose is a hash over the folded text.
+// loose is a vindex that hashes the value's collation key.
 type loose struct {
 	base
 	folder folder

@@ -37,15 +37,15 @@ func show(d Dest) string {
 	return "none"
 }
 
-// TestValueKinds: what each kind of value means to each family of vindexes, as Vitess has it.
+// TestValueKinds checks that each vindex type interprets each kind of value as Vitess does.
 func TestValueKinds(t *testing.T) {
 	tests := []struct {
 		typ  string
 		kind ValueKind
 		raw  string
-		want string // "error" for one
+		want string // "error" if Map must fail
 	}{
-		// Numbers from other types: blanks around the digits do not matter, everything else does.
+		// Conversion to a number allows only spaces and tabs around the digits.
 		{"numeric", Text, " \t77 ", "id 000000000000004d"},
 		{"numeric", Text, "77\n", "none"},
 		{"numeric", Text, "+77", "none"},
@@ -66,7 +66,7 @@ func TestValueKinds(t *testing.T) {
 		{"numeric", HexLiteral, "0x10", "none"},
 		{"reverse_bits", Int, "1", "id 8000000000000000"},
 		{"reverse_bits", Text, "2024-01-01", "none"},
-		// hash takes negative numbers of signed type, and of no other.
+		// hash accepts negative numbers only for signed integer values.
 		{"hash", Int, "-1", "id 355550b2150e2451"},
 		{"hash", Int, "+1", "id 166b40b44aba4bd6"},
 		{"hash", Text, "-1", "none"},
@@ -76,7 +76,7 @@ func TestValueKinds(t *testing.T) {
 		{"hash", Text, " 1 ", "id 166b40b44aba4bd6"},
 		{"hash", Decimal, "1.0", "none"},
 		{"hash", Int, "-", "none"},
-		// Bytes are taken as they are; NULL has none.
+		// Byte-based vindexes use the bytes unchanged and treat NULL as empty.
 		{"xxhash", Null, "", "id 99e9d85137db46ef"},
 		{"binary", Null, "", "id "},
 		{"binary_md5", Null, "", "id d41d8cd98f00b204e9800998ecf8427e"},
@@ -101,7 +101,7 @@ func TestValueKinds(t *testing.T) {
 		{"binary_md5", BitLiteral, "zz", "error"},
 		{"unicode_loose_xxhash", HexLiteral, "zz", "error"},
 		{"cfc", HexLiteral, "zz", "error"},
-		// Loose text folds case, accents and trailing spaces; it must be UTF-8.
+		// The unicode_loose vindexes ignore case, accents and trailing spaces, and require UTF-8.
 		{"unicode_loose_xxhash", Text, "ABC  ", "id 01537f41ecf22f9c"},
 		{"unicode_loose_xxhash", Binary, "\xff", "error"},
 	}
@@ -152,8 +152,8 @@ func TestMapWithoutScratchAndAliasing(t *testing.T) {
 	}
 }
 
-// TestNumberTwin: asUint64 against big numbers, on the borders.
-func TestNumberTwin(t *testing.T) {
+// TestAsUint64MatchesBigInt compares asUint64 with big.Int on boundary values.
+func TestAsUint64MatchesBigInt(t *testing.T) {
 	limit := new(big.Int).Lsh(big.NewInt(1), 64)
 	for _, s := range []string{"0", "9", "18446744073709551609", "18446744073709551615", "18446744073709551616", "18446744073709551620",
 		"28446744073709551615", "184467440737095516150", "30000000000000000000", "000000000000000000000000018446744073709551615"} {
@@ -169,7 +169,7 @@ func TestParams(t *testing.T) {
 	tests := []struct {
 		typ    string
 		params map[string]string
-		want   string // of the error; empty: accepted
+		want   string // error substring; empty if valid
 	}{
 		{"nosuch", nil, `unknown vindex type; the types are binary`},
 		{"hash", map[string]string{"a": "b"}, "type hash has no parameter a; it has none"},
@@ -223,7 +223,7 @@ func TestParams(t *testing.T) {
 	}
 }
 
-// TestTypes: every name in Types makes a vindex of that type, so that the list and the definitions agree.
+// TestTypes creates a vindex for every name in Types, to check that the list matches the definitions.
 func TestTypes(t *testing.T) {
 	params := map[string]map[string]string{
 		"multicol":            {"column_count": "2"},
@@ -306,7 +306,7 @@ func TestCFCShortValue(t *testing.T) {
 	}
 }
 
-// TestLooseConcurrently: one vindex serves many callers with equal answers.
+// TestLooseConcurrently checks that concurrent callers of one vindex get the same result.
 func TestLooseConcurrently(t *testing.T) {
 	f := mustNew(t, "unicode_loose_md5", nil).(Functional)
 	want, err := f.Map(Value{Kind: Text, Raw: []byte("Straße")}, nil)
@@ -327,34 +327,34 @@ func TestLooseConcurrently(t *testing.T) {
 	wg.Wait()
 }
 
-// FuzzLoose: the key of folded text, with its short way for ASCII, is the one of the collation library.
+// FuzzLoose checks that collation keys, including those from the ASCII fast path, match package collate.
 func FuzzLoose(f *testing.F) {
 	for _, s := range []string{"", "Hello, World!", "l", "l\u00b7", "L \u0387", "a\u0301\u0327", "\x00\x01\x7f", "  x  ", "\u1100\u1161\u11a8", "\U0001F600"} {
 		f.Add(s)
 	}
-	folder, twin := newFolder(), newCollation()
+	folder, reference := newFolder(), newCollation()
 	f.Fuzz(func(t *testing.T, s string) {
 		if !utf8.ValidString(s) {
 			return
 		}
 		got, err := folder.appendKey(nil, []byte(s), func(dst, key []byte) []byte { return append(dst, key...) })
-		twin.buffer.Reset()
-		want := twin.collator.KeyFromString(&twin.buffer, strings.TrimRight(s, " "))
+		reference.buffer.Reset()
+		want := reference.collator.KeyFromString(&reference.buffer, strings.TrimRight(s, " "))
 		if err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%q: key %x, %v; want %x", s, got, err, want)
 		}
 	})
 }
 
-// TestLooseASCIITwin covers all pairs of ASCII characters, since contractions begin with two.
-func TestLooseASCIITwin(t *testing.T) {
-	folder, twin := newFolder(), newCollation()
+// TestLooseASCIIMatchesCollator covers all pairs of ASCII characters, because a contraction has at least two characters.
+func TestLooseASCIIMatchesCollator(t *testing.T) {
+	folder, reference := newFolder(), newCollation()
 	for a := range byte(utf8.RuneSelf) {
 		for b := range byte(utf8.RuneSelf) {
 			text := []byte{a, b, 'x'}
 			got, err := folder.appendKey(nil, text, func(dst, key []byte) []byte { return append(dst, key...) })
-			twin.buffer.Reset()
-			if want := twin.collator.Key(&twin.buffer, text); err != nil || !bytes.Equal(got, want) {
+			reference.buffer.Reset()
+			if want := reference.collator.Key(&reference.buffer, text); err != nil || !bytes.Equal(got, want) {
 				t.Fatalf("%q: key %x, %v; want %x", text, got, err, want)
 			}
 		}
@@ -403,7 +403,7 @@ func FuzzMapJSONLines(f *testing.F) {
 			}
 		}
 		if got := strings.Count(out.String(), "\n"); got != want {
-			t.Errorf("%d answers to %d lines:\n%s", got, want, out.String())
+			t.Errorf("%d results for %d lines:\n%s", got, want, out.String())
 		}
 	})
 }
@@ -431,7 +431,7 @@ func BenchmarkLoose(b *testing.B) {
 	benchmarkMap(b, "unicode_loose_xxhash", Value{Text, []byte("Someone@Example.com")})
 }
 
-// TestMapAllocatesNothing: the steady state of the fast path.
+// TestMapAllocatesNothing checks that the fast path does not allocate in the steady state.
 func TestMapAllocatesNothing(t *testing.T) {
 	scratch := make([]byte, 16)
 	for _, typ := range []string{"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash", "null"} {

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// multiCol joins the leading bytes of one functional vindex for each column into an id of at most 8 bytes.
+// multiCol applies a functional vindex to each column. It concatenates the leading bytes of the results into a keyspace ID of at most 8 bytes.
 type multiCol struct {
 	base
 	parts []multiColPart
@@ -14,7 +14,7 @@ type multiCol struct {
 
 type multiColPart struct {
 	vindex Functional
-	bytes  int // taken of the part's id
+	bytes  int // bytes that this column contributes
 }
 
 func newMultiCol(b base, p params, opts Options) (Vindex, error) {
@@ -32,8 +32,7 @@ func newMultiCol(b base, p params, opts Options) (Vindex, error) {
 	return m, nil
 }
 
-// setBytes takes each column's bytes from the parameter and shares the rest of the 8 evenly among the columns that it
-// leaves out, the earlier ones getting the larger share.
+// setBytes reads each column's byte count from column_bytes. It divides the rest of the 8 bytes evenly among the unspecified columns, and gives any remainder to the earlier ones.
 func (m *multiCol) setBytes(p params) error {
 	given := make([]bool, len(m.parts))
 	rest, open := idBytes, len(m.parts)
@@ -69,7 +68,7 @@ func (m *multiCol) setBytes(p params) error {
 	return nil
 }
 
-// setVindexes makes each column's vindex; "hash" for those that the parameter leaves out. They share the parameters that are not multicol's own.
+// setVindexes creates each column's vindex, which defaults to "hash". It passes on the parameters that multicol itself does not use.
 func (m *multiCol) setVindexes(p params, opts Options) error {
 	var names []string
 	if list, ok := p["column_vindex"]; ok {
@@ -104,7 +103,7 @@ func (m *multiCol) setVindexes(p params, opts Options) error {
 	return nil
 }
 
-// only returns the parameters that vindexes of the type know, and marks them as used.
+// only returns the parameters that the vindex type accepts, and marks them as used.
 func (p params) only(typ string, used map[string]bool) params {
 	def, ok := definitionOf(typ)
 	if !ok {
@@ -128,18 +127,18 @@ func (m *multiCol) MapMulti(vs []Value, scratch []byte) (Dest, error) {
 	if len(vs) > len(m.parts) {
 		return Dest{}, nil
 	}
-	var id [idBytes]byte // apart from scratch, which serves the parts; what a short part leaves open stays zero
+	var id [idBytes]byte // the column vindexes use scratch; short results are zero-padded
 	n, at := 0, 0
 	for i, v := range vs {
 		part := m.parts[i]
 		d, err := part.vindex.Map(v, scratch)
 		if err != nil || d.Kind != DestID {
-			return Dest{}, nil // as in Vitess: what one column can't map, no shard holds
+			return Dest{}, nil // as in Vitess, an unmappable column maps to no shard
 		}
 		n = at + copy(id[at:at+part.bytes], d.ID)
 		at += part.bytes
 	}
-	joined := append(room(scratch, n)[:0], id[:n]...)
+	joined := append(scratchBytes(scratch, n)[:0], id[:n]...)
 	if len(vs) < len(m.parts) {
 		return prefixRange(joined), nil
 	}

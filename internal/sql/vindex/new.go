@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// Options are what a vindex needs from outside while it is made.
+// Options provides external dependencies for creating a vindex.
 type Options struct {
-	// ReadFile returns the content of a file that a parameter names (json_path, region_map). Without it such vindexes are an error.
+	// ReadFile reads a file named by a parameter (json_path, region_map). If it is nil, creating such a vindex fails.
 	ReadFile func(path string) ([]byte, error)
 }
 
@@ -25,20 +25,20 @@ func (o Options) read(param, path string) ([]byte, error) {
 	return data, nil
 }
 
-// ErrUnknownType says that there is no vindex of that type.
+// ErrUnknownType indicates that the vindex type does not exist.
 var ErrUnknownType = errors.New("unknown vindex type")
 
-// params are a vindex's parameters as the vschema gives them.
+// params contains a vindex's parameters from the vschema.
 type params map[string]string
 
 func (p params) names() []string { return slices.Sorted(maps.Keys(p)) }
 
-// definition is what the package knows of a type.
+// definition describes a vindex type.
 type definition struct {
 	cost   int
-	params []string // known ones; nil with anyParams
+	params []string // accepted names; nil with anyParams
 	build  func(b base, p params, o Options) (Vindex, error)
-	// anyParams leaves the check of the names to build.
+	// anyParams is true if build validates the parameter names itself.
 	anyParams bool
 }
 
@@ -133,7 +133,7 @@ func Types() []string {
 	}
 }
 
-// New makes a vindex of the type. It returns ErrUnknownType (wrapped), or an error that names the parameter that is wrong or unknown.
+// New creates a vindex of the given type. An error either wraps ErrUnknownType or names the invalid or unknown parameter.
 func New(typ, name string, ps map[string]string, opts Options) (Vindex, error) {
 	def, ok := definitionOf(typ)
 	if !ok {

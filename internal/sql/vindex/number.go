@@ -6,8 +6,7 @@ import (
 	"fmt"
 )
 
-// asUint64 reads v as an unsigned number the way Vitess casts any value for its numeric vindexes: optional blanks (space,
-// tab), decimal digits, optional blanks. A sign, a fraction, an exponent or a value above 2^64-1 is no number, and neither is NULL.
+// asUint64 converts v to an unsigned number as Vitess does for its numeric vindexes. It accepts decimal digits with optional surrounding spaces and tabs. It rejects NULL, signs, fractions, exponents and values above 2^64-1.
 func asUint64(v Value) (uint64, bool) {
 	if v.Kind == Null {
 		return 0, false
@@ -85,8 +84,7 @@ func bytesOf(v Value) ([]byte, error) {
 	}
 }
 
-// LiteralNumber returns the number that a hexadecimal or bit literal is where a number is wanted; ok is false when it has
-// more than 64 bits, or is not well-formed.
+// LiteralNumber returns the value of a hexadecimal or bit literal in a numeric context. ok is false if the literal is malformed or exceeds 64 bits.
 func LiteralNumber(v Value) (n uint64, ok bool) {
 	b, err := bytesOf(v)
 	if err != nil || len(b) > idBytes {
@@ -98,7 +96,7 @@ func LiteralNumber(v Value) (n uint64, ok bool) {
 	return n, true
 }
 
-// decodeHex decodes 0xA1 (an odd count of digits has a zero put before it, as in MySQL) and x'A1'.
+// decodeHex decodes 0xA1 and x'A1'. As in MySQL, the 0x form gets a leading zero if it has an odd number of digits.
 func decodeHex(raw []byte) ([]byte, error) {
 	switch {
 	case len(raw) > 2 && raw[0] == '0' && raw[1] == 'x':
@@ -124,7 +122,7 @@ func decodeDigits(digits []byte) ([]byte, error) {
 // maxBitDigits bounds a bit literal; MySQL's BIT has at most 64.
 const maxBitDigits = 4096
 
-// decodeBits decodes 0b101 and b'101' to the bytes that MySQL stores for them: as many as the digits fill, zeros included.
+// decodeBits decodes 0b101 and b'101' to the bytes that MySQL stores. Leading zero digits count toward the length.
 func decodeBits(raw []byte) ([]byte, error) {
 	var digits []byte
 	switch {
@@ -140,10 +138,10 @@ func decodeBits(raw []byte) ([]byte, error) {
 	}
 	out := make([]byte, (len(digits)+7)/8)
 	for i, c := range digits {
-		place := len(digits) - 1 - i
+		bit := len(digits) - 1 - i
 		switch c {
 		case '1':
-			out[len(out)-1-place/8] |= 1 << (place % 8)
+			out[len(out)-1-bit/8] |= 1 << (bit % 8)
 		case '0':
 		default:
 			return nil, errLiteral

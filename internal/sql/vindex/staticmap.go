@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// staticMap is numeric with exceptions: a number in the map gets the mapped one; the others go to the fallback vindex, or stay as they are.
+// staticMap is a numeric vindex that first translates numbers through a map. A number that is not in the map goes to the fallback vindex, or is used unchanged if there is none.
 type staticMap struct {
 	base
 	mapped   map[uint64]uint64
@@ -82,11 +82,11 @@ func (s *staticMap) Map(v Value, scratch []byte) (Dest, error) {
 	return destID(bigEndian(n, scratch))
 }
 
-// regionJSON prefixes the hash of the first column with the number of the region that the map gives for the second.
+// regionJSON prefixes the hash of the first column with a region number, which it looks up by the second column.
 type regionJSON struct {
 	base
 	des     des64
-	bytes   int // of the region's number: 1 or 2
+	bytes   int // width of the region number: 1 or 2
 	regions map[string]uint64
 }
 
@@ -131,7 +131,7 @@ func (r *regionJSON) MapMulti(vs []Value, scratch []byte) (Dest, error) {
 
 // regionID is the low 1 or 2 bytes of region, then the hash of n.
 func regionID(region uint64, width int, d des64, n uint64, scratch []byte) []byte {
-	id := room(scratch, width+idBytes)
+	id := scratchBytes(scratch, width+idBytes)
 	putRegion(id, region, width)
 	d.encrypt(n, id[width:])
 	return id
@@ -174,7 +174,7 @@ func (r *region) MapMulti(vs []Value, scratch []byte) (Dest, error) {
 		return Dest{}, nil
 	}
 	if len(vs) == 1 {
-		prefix := room(scratch, r.bytes)
+		prefix := scratchBytes(scratch, r.bytes)
 		putRegion(prefix, num, r.bytes)
 		return prefixRange(prefix), nil
 	}

@@ -12,15 +12,14 @@ import (
 	"strings"
 )
 
-// maxVectorLine bounds one line of MapJSONLines: 64 MiB of hexadecimal digits and some.
+// maxVectorLine limits an input line of MapJSONLines. It allows a hex-encoded 64 MiB value plus the other fields.
 const maxVectorLine = 129 << 20
 
-// MapJSONLines reads lines {"type", "params", "values": [{"type", "hex"}]} and writes each with its answer added at the end:
-// "keyspace_id" as hexadecimal digits, "(empty)" for the empty id or "(none)" if no shard can hold the values, or "key_range" as
-// "START-END". Other fields stay as they are; answers that are there already are replaced. A line that can't be
-// answered gets "error" and does not stop the rest; only a failure of r or w is returned.
+// MapJSONLines reads lines of the form {"type", "params", "values": [{"type", "hex"}]} and writes each one with a result field appended. The result is either "key_range", as "START-END", or "keyspace_id". A keyspace ID is hexadecimal, "(empty)" for the empty ID, or "(none)" if the values map to no shard.
+//
+// Existing results are replaced and other fields are preserved. A line that cannot be mapped gets an "error" field, and processing continues. MapJSONLines returns an error only if r or w fails.
 func MapJSONLines(r io.Reader, w io.Writer, opts Options) error {
-	m := mapper{opts: opts, made: map[string]Vindex{}}
+	m := mapper{opts: opts, cache: map[string]Vindex{}}
 	out := bufio.NewWriter(w)
 	in := bufio.NewScanner(r)
 	in.Buffer(nil, maxVectorLine)
@@ -29,36 +28,36 @@ func MapJSONLines(r io.Reader, w io.Writer, opts Options) error {
 		if len(line) == 0 {
 			continue
 		}
-		out.Write(m.answer(line))
+		out.Write(m.processLine(line))
 		if err := out.WriteByte('\n'); err != nil {
-			return fmt.Errorf("writing the answer to line %d: %w", n, err)
+			return fmt.Errorf("writing the result for line %d: %w", n, err)
 		}
 	}
 	if err := in.Err(); err != nil {
 		return fmt.Errorf("reading the values: %w", err)
 	}
 	if err := out.Flush(); err != nil {
-		return fmt.Errorf("writing the answers: %w", err)
+		return fmt.Errorf("writing the results: %w", err)
 	}
 	return nil
 }
 
-// mapper answers lines and keeps the vindexes it has made.
+// mapper processes lines and caches the vindexes that it creates.
 type mapper struct {
-	opts Options
-	made map[string]Vindex
+	opts  Options
+	cache map[string]Vindex
 }
 
-// maxMade bounds the vindexes that a mapper keeps; past it, it starts anew.
-const maxMade = 256
+// maxCachedVindexes limits the size of a mapper's cache. The cache is cleared when it is full.
+const maxCachedVindexes = 256
 
-// field is a member of a JSON object, its value as written.
+// field is a member of a JSON object, with its raw value.
 type field struct {
 	name  string
 	value json.RawMessage
 }
 
-func (m *mapper) answer(line []byte) []byte {
+func (m *mapper) processLine(line []byte) []byte {
 	fields, err := splitObject(line)
 	if err != nil {
 		return encodeObject([]field{textField("error", fmt.Sprintf("not a JSON object: %v", err))})
@@ -83,7 +82,7 @@ func (m *mapper) answer(line []byte) []byte {
 }
 
 func (m *mapper) mapLine(line []byte) (Dest, error) {
-	var ask struct {
+	var req struct {
 		Type   string            `json:"type"`
 		Params map[string]string `json:"params"`
 		Values []struct {
@@ -91,11 +90,11 @@ func (m *mapper) mapLine(line []byte) (Dest, error) {
 			Hex  string `json:"hex"`
 		} `json:"values"`
 	}
-	if err := json.Unmarshal(line, &ask); err != nil {
+	if err := json.Unmarshal(line, &req); err != nil {
 		return Dest{}, fmt.Errorf("want {\"type\", \"params\", \"values\": [{\"type\", \"hex\"}]}: %w", err)
 	}
-	vs := make([]Value, len(ask.Values))
-	for i, v := range ask.Values {
+	vs := make([]Value, len(req.Values))
+	for i, v := range req.Values {
 		kind, err := KindOf(v.Type)
 		if err != nil {
 			return Dest{}, fmt.Errorf("value %d: %w", i+1, err)
@@ -106,7 +105,7 @@ func (m *mapper) mapLine(line []byte) (Dest, error) {
 		}
 		vs[i] = Value{Kind: kind, Raw: raw}
 	}
-	v, err := m.vindex(ask.Type, ask.Params)
+	v, err := m.vindex(req.Type, req.Params)
 	if err != nil {
 		return Dest{}, err
 	}
@@ -115,11 +114,11 @@ func (m *mapper) mapLine(line []byte) (Dest, error) {
 		return v.MapMulti(vs, nil)
 	case Functional:
 		if len(vs) != 1 {
-			return Dest{}, fmt.Errorf("%d values: vindex type %s maps one column", len(vs), ask.Type)
+			return Dest{}, fmt.Errorf("%d values: vindex type %s maps one column", len(vs), req.Type)
 		}
 		return v.Map(vs[0], nil)
 	}
-	return Dest{}, fmt.Errorf("vindex type %s maps by the rows of a lookup table, which can't be read here", ask.Type)
+	return Dest{}, fmt.Errorf("vindex type %s maps by the rows of a lookup table, which can't be read here", req.Type)
 }
 
 func (m *mapper) vindex(typ string, ps map[string]string) (Vindex, error) {
@@ -128,21 +127,21 @@ func (m *mapper) vindex(typ string, ps map[string]string) (Vindex, error) {
 	for _, k := range slices.Sorted(maps.Keys(ps)) {
 		fmt.Fprintf(&key, " %q=%q", k, ps[k])
 	}
-	if v, ok := m.made[key.String()]; ok {
+	if v, ok := m.cache[key.String()]; ok {
 		return v, nil
 	}
 	v, err := New(typ, typ, ps, m.opts)
 	if err != nil {
 		return nil, err
 	}
-	if len(m.made) >= maxMade {
-		clear(m.made)
+	if len(m.cache) >= maxCachedVindexes {
+		clear(m.cache)
 	}
-	m.made[key.String()] = v
+	m.cache[key.String()] = v
 	return v, nil
 }
 
-// KindOf returns the kind of values of a column or literal type, by the names that Vitess gives to types (INT64, VARCHAR, NULL_TYPE, ...).
+// KindOf returns the ValueKind for a Vitess type name such as INT64, VARCHAR or NULL_TYPE.
 func KindOf(typeName string) (ValueKind, error) {
 	switch typeName {
 	case "NULL_TYPE", "NULL":
@@ -208,7 +207,7 @@ func encodeObject(fields []field) []byte {
 
 func textField(name, value string) field { return field{name: name, value: encodeText(value)} }
 
-// encodeText writes a JSON string as the vector files do: characters of HTML are not escaped.
+// encodeText encodes a JSON string without HTML escaping, to match the test vector files.
 func encodeText(s string) []byte {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)

@@ -14,29 +14,29 @@ func testOptions() Options {
 	return Options{ReadFile: func(path string) ([]byte, error) { return os.ReadFile(filepath.Join("testdata", path)) }}
 }
 
-// TestVectors: the answers to the vector file's questions are the file itself, byte for byte.
+// TestVectors strips the results from the vector file and checks that MapJSONLines reproduces the file exactly.
 func TestVectors(t *testing.T) {
 	want, err := os.ReadFile("testdata/vindex-vectors.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var questions bytes.Buffer
+	var inputs bytes.Buffer
 	for line := range bytes.Lines(want) {
 		fields, err := splitObject(line)
 		if err != nil {
 			t.Fatal(err)
 		}
 		fields = slices.DeleteFunc(fields, func(f field) bool { return f.name == "keyspace_id" || f.name == "key_range" })
-		questions.Write(encodeObject(fields))
-		questions.WriteByte('\n')
+		inputs.Write(encodeObject(fields))
+		inputs.WriteByte('\n')
 	}
 	var got bytes.Buffer
-	if err := MapJSONLines(&questions, &got, testOptions()); err != nil {
+	if err := MapJSONLines(&inputs, &got, testOptions()); err != nil {
 		t.Fatal(err)
 	}
 	gotLines, wantLines := strings.Split(got.String(), "\n"), strings.Split(string(want), "\n")
 	if len(gotLines) != len(wantLines) {
-		t.Fatalf("%d lines of answers, want %d", len(gotLines), len(wantLines))
+		t.Fatalf("%d output lines, want %d", len(gotLines), len(wantLines))
 	}
 	if len(wantLines) < 900 {
 		t.Fatalf("the vector file has only %d lines", len(wantLines))
@@ -48,7 +48,7 @@ func TestVectors(t *testing.T) {
 	}
 }
 
-func TestMapJSONLinesGoesOnAfterErrors(t *testing.T) {
+func TestMapJSONLinesContinuesAfterErrors(t *testing.T) {
 	in := strings.Join([]string{
 		`not json`,
 		`[1]`,

@@ -1,26 +1,24 @@
-// Package vindex maps column values to keyspace ids, as Vitess' vindexes do, byte for byte.
+// Package vindex maps column values to keyspace IDs. The results are byte-for-byte compatible with Vitess.
 //
-// Functional vindexes are pure functions of the value. Lookup vindexes are described here (which table, which
-// columns, unique or not, the statements they need) but read and written by the executor.
+// Functional vindexes are pure functions of the value. For lookup vindexes, this package describes the table and builds its SQL statements, and the executor runs them.
 //
-// It refuses to do I/O: a vindex whose parameters name a file gets the file's bytes through Options.ReadFile. It does not
-// convert values between SQL types: what a literal means for a column is the planner's to decide before it asks.
+// The package performs no I/O. Files named by vindex parameters are read through Options.ReadFile. It also does not convert between SQL types, so the planner must decide how to interpret a literal before mapping it.
 package vindex
 
 import "bytes"
 
-// Dest is where a value's rows are: one keyspace id, a key range, or nowhere.
+// Dest is the result of mapping a value: a keyspace ID, a key range, or nothing.
 type Dest struct {
 	Kind  DestKind
 	ID    []byte // DestID; may be empty, which is a valid id
-	Start []byte // DestRange: inclusive; empty is the lowest
-	End   []byte // DestRange: exclusive; empty is past the highest
+	Start []byte // DestRange: inclusive; empty means unbounded
+	End   []byte // DestRange: exclusive; empty means unbounded
 }
 
 // KeyRange returns the range of a DestRange.
 func (d Dest) KeyRange() KeyRange { return KeyRange{Start: d.Start, End: d.End} }
 
-// DestKind tells the forms of Dest apart.
+// DestKind is the type of a Dest.
 type DestKind uint8
 
 // Forms of a destination.
@@ -30,7 +28,7 @@ const (
 	DestRange
 )
 
-// Value is a column value as it reaches a vindex: the kind, and the text or bytes of the value without quotes.
+// Value is a column value passed to a vindex. It consists of a kind and the unquoted text or bytes.
 type Value struct {
 	Kind ValueKind
 	Raw  []byte // decimal text for numbers, the bytes themselves for strings
@@ -48,47 +46,43 @@ const (
 	Float                // float text
 	Text                 // character string, UTF-8; also dates, times, enums and sets, as text
 	Binary               // byte string
-	HexLiteral           // 0xA1 or x'A1' as written; its bytes are the decoded ones, as a number it is none
-	BitLiteral           // 0b101 or b'101' as written; the same
+	HexLiteral           // 0xA1 or x'A1' as written; mapped as decoded bytes, never as a number
+	BitLiteral           // 0b101 or b'101' as written; mapped like HexLiteral
 )
 
-// NoRows says whether d, a vindex's answer for v, proves that no row is equal to v. DestNone alone does not: MySQL compares an
-// integer column with text, decimals or hexadecimal literals by conversion (id = '1abc', id = 1.0 and id = 0x31 find
-// rows), where the vindex maps none of these. A reader must then ask all shards; a writer refuses the value.
+// NoRows reports whether d, the result of mapping v, proves that no row equals v. DestNone alone is not proof. MySQL converts strings, decimals and hexadecimal literals when comparing them with an integer column, so id = '1abc', id = 1.0 and id = 0x31 can match rows although the vindex cannot map them. In that case a read must scatter to all shards, and a write must reject the value.
 func NoRows(d Dest, v Value) bool {
 	return d.Kind == DestNone && (v.Kind == Null || v.Kind == Int || v.Kind == Uint)
 }
 
-// Fraction reports whether v is a number that is not written as an integer is. A row that equals it may hold it in another
-// form (4 for 4.0), so that a vindex over bytes does not find the row.
-func Fraction(v Value) bool {
+// IsFractional reports whether v is a number with a decimal point or an exponent. A matching row may store it in another form (4 for 4.0), which a byte-based vindex would map differently.
+func IsFractional(v Value) bool {
 	return (v.Kind == Decimal || v.Kind == Float) && bytes.ContainsAny(v.Raw, ".eE")
 }
 
-// Vindex is what all vindexes have in common. A vindex is immutable and safe for concurrent use.
+// Vindex is the interface common to all vindexes. A vindex is immutable and safe for concurrent use.
 type Vindex interface {
-	Name() string      // of the instance in the vschema
+	Name() string      // instance name in the vschema
 	Type() string      // "hash", "xxhash", ...
-	Cost() int         // 0 (cheapest) and up; the planner takes the cheapest that fits
+	Cost() int         // 0 is the cheapest; the planner prefers lower costs
 	Unique() bool      // one value has at most one keyspace id
-	NeedsLookup() bool // mapping needs rows of a lookup table: the executor does it
+	NeedsLookup() bool // the executor must read a lookup table to map a value
 }
 
 // Functional is a vindex over one column that needs no I/O.
 type Functional interface {
 	Vindex
-	// Map appends nothing and allocates nothing in the common case: it writes the keyspace id into scratch (which has room for at
-	// least 16 bytes, more is allocated when needed) and returns a Dest whose ID may alias scratch or v.Raw. A value that no row
-	// can have under this vindex (text for a numeric one, NULL for most) is DestNone, not an error; an error is a value that
-	// has no answer at all, such as invalid UTF-8 for a vindex that folds letters. For what DestNone proves see NoRows.
+	// Map returns the destination for v. It writes the keyspace ID into scratch, which should have room for 16 bytes, and normally allocates only if scratch is too small. The returned ID may alias scratch or v.Raw.
+	//
+	// A value that no row can have under this vindex yields DestNone; see NoRows for how to interpret it. Examples are text for a numeric vindex, and NULL for most types. Map returns an error only for invalid input, such as invalid UTF-8 for a unicode_loose vindex.
 	Map(v Value, scratch []byte) (Dest, error)
 }
 
-// MultiColumn is a vindex over several columns; fewer values than columns give a range, where the type can (Partial).
+// MultiColumn is a vindex on several columns. If Partial is true, a prefix of the columns maps to a key range.
 type MultiColumn interface {
 	Vindex
 	Columns() int
 	Partial() bool // leading columns alone give a key range
-	// MapMulti is Map for several columns, in the order of the vschema. Fewer values than Columns give DestRange if Partial, else DestNone.
+	// MapMulti is like Map for several columns, in vschema order. With fewer values than Columns, it returns DestRange if Partial is true and DestNone otherwise.
 	MapMulti(vs []Value, scratch []byte) (Dest, error)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// AlterOp is what an ALTER VSCHEMA statement does.
+// AlterOp is the operation of an ALTER VSCHEMA statement.
 type AlterOp uint8
 
 // Operations of ALTER VSCHEMA.
@@ -31,11 +31,11 @@ const (
 // Alter is an ALTER VSCHEMA statement.
 type Alter struct {
 	Op       AlterOp
-	Keyspace string // as qualified in the statement; empty: the session's
+	Keyspace string // qualifier in the statement; empty for the session's keyspace
 	Table    string // all but CreateVindex and DropVindex
 	Vindex   string // the vindex operations
 	Columns  []string
-	// Define says that the statement gives the vindex's type (USING ...), so that it is to be made, or must be like this.
+	// Define is true if the statement has a USING clause. The vindex is then created, or must already have this definition.
 	Define   bool
 	Type     string
 	Params   map[string]string
@@ -74,10 +74,10 @@ func ParseAlter(sql string) (Alter, error) {
 	return a, nil
 }
 
-// maxAlter bounds a statement: the JSON of a static map may stand in a parameter.
+// maxAlter limits the statement size. It is large because a parameter can contain a static map as JSON.
 const maxAlter = 1 << 20
 
-// alterParser is a recursive descent over the lexer; after the first error it only fails.
+// alterParser is a recursive descent parser. After the first error, all of its methods fail.
 type alterParser struct {
 	lexer
 	tok token
@@ -97,7 +97,7 @@ func (p *alterParser) fail(want string) {
 	}
 }
 
-// accept takes the keyword or sign if it is there.
+// accept consumes the keyword or punctuation if it is the current token.
 func (p *alterParser) accept(word string) bool {
 	if p.err != nil || !p.tok.is(word) {
 		return false
@@ -175,7 +175,7 @@ func (p *alterParser) statement() (a Alter) {
 	return a
 }
 
-// onTable reads what follows ON table.
+// onTable parses the clause after ON table.
 func (p *alterParser) onTable(a *Alter) {
 	switch {
 	case p.accept("ADD"):
@@ -228,7 +228,7 @@ func (p *alterParser) define(a *Alter) {
 			return
 		}
 		if _, twice := a.Params[name]; twice || name == "owner" && a.Owner != "" {
-			p.err = fmt.Errorf("parameter %s is there twice", name)
+			p.err = fmt.Errorf("parameter %s is duplicated", name)
 			return
 		}
 		if name == "owner" {
@@ -273,12 +273,11 @@ func join(keyspace, name string) string {
 	return keyspace + "." + name
 }
 
-// Apply returns the vschema (JSON) changed as the statement says, in canonical form. It checks what the statement
-// changes, not the whole: Check does that.
+// Apply applies the statement to a JSON vschema and returns the result in canonical form. It validates only the change. Use Check to validate the whole vschema.
 func Apply(text string, a Alter) (string, error) {
 	doc, err := Parse(text)
 	if err != nil {
-		return "", fmt.Errorf("the vschema as it is: %w", err)
+		return "", fmt.Errorf("parsing the current vschema: %w", err)
 	}
 	if err := doc.alter(a); err != nil {
 		return "", err
@@ -286,7 +285,7 @@ func Apply(text string, a Alter) (string, error) {
 	return doc.Encode(), nil
 }
 
-// alter changes the document; after an error it is of no use.
+// alter modifies the document in place. After an error, the document must be discarded.
 func (d *Document) alter(a Alter) error {
 	switch a.Op {
 	case AddTable, AddSequence:
@@ -353,7 +352,7 @@ func (d *Document) createVindex(a Alter) error {
 	return d.defineVindex(a)
 }
 
-// defineVindex adds the vindex. The first one makes the keyspace a sharded one.
+// defineVindex adds the vindex. Adding the first vindex marks the keyspace as sharded.
 func (d *Document) defineVindex(a Alter) error {
 	if !slices.Contains(vindex.Types(), a.Type) {
 		return fmt.Errorf("vindex %s: %w %q; the types are %s", a.Vindex, vindex.ErrUnknownType, a.Type, strings.Join(vindex.Types(), ", "))
@@ -409,7 +408,7 @@ func (d *Document) addTableVindex(a Alter) error {
 	return nil
 }
 
-// dropTableVindex takes a vindex from a table. A table that loses its last one has no place in a sharded keyspace, and leaves the vschema.
+// dropTableVindex removes a vindex from a table. Removing the last one also removes the table from the vschema, because a sharded table needs a vindex.
 func (d *Document) dropTableVindex(a Alter) error {
 	t, ok := d.Tables[a.Table]
 	if !ok {
@@ -420,10 +419,10 @@ func (d *Document) dropTableVindex(a Alter) error {
 	case i < 0:
 		return fmt.Errorf("table %s has no vindex %s", a.Table, a.Vindex)
 	case i == 0 && len(t.ColumnVindexes) > 1:
-		return fmt.Errorf("vindex %s is the primary one of table %s and says where its rows are: drop the others first", a.Vindex, a.Table)
+		return fmt.Errorf("vindex %s is the primary vindex of table %s: drop the other vindexes first", a.Vindex, a.Table)
 	}
 	if v := d.Vindexes[a.Vindex]; v.Owner == a.Table {
-		v.Owner = "" // nobody maintains the lookup table from here on
+		v.Owner = "" // the lookup table is no longer maintained
 		d.Vindexes[a.Vindex] = v
 	}
 	t.ColumnVindexes = slices.Delete(t.ColumnVindexes, i, i+1)

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 
 func TestParseAlter(t *testing.T) {
 	tests := []struct {
@@ -45,7 +45,7 @@ func TestParseAlter(t *testing.T) {
 	}
 }
 
-func TestParseAlterRefuses(t *testing.T) {
+func TestParseAlterErrors(t *testing.T) {
 	for sql, want := range map[string]string{
 		"":                                                "want ALTER at the end",
 		"alter table t":                                   `want VSCHEMA at "table"`,
@@ -60,8 +60,8 @@ func TestParseAlterRefuses(t *testing.T) {
 		"alter vschema on t add vindex v()":               `want a column at ")"`,
 		"alter vschema on t add vindex v":                 "want ( at the end",
 		"alter vschema create vindex v using hash with a": "want = at the end",
-		"alter vschema create vindex v using hash with a=1, a=2":                            "parameter a is there twice",
-		"alter vschema create vindex v using hash with owner=a, OWNER=b":                    "parameter owner is there twice",
+		"alter vschema create vindex v using hash with a=1, a=2":                            "parameter a is duplicated",
+		"alter vschema create vindex v using hash with owner=a, OWNER=b":                    "parameter owner is duplicated",
 		"alter vschema on t add auto_increment id":                                          "want USING at the end",
 		"alter vschema add table ``":                                                        "a name is empty",
 		"alter vschema add table " + strings.Repeat("x", 65):                                "more than 64 characters",
@@ -74,8 +74,7 @@ func TestParseAlterRefuses(t *testing.T) {
 	}
 }
 
-// TestAlterScript runs the statements of each testdata/*.alter one after another; the golden text is the statement and the
-// document after it, or the error. With -rewrite the files are written anew.
+// TestAlterScript runs the statements of each testdata/*.alter file in order. In the file, each statement is followed by the resulting document or error. Use -rewrite to regenerate the files.
 func TestAlterScript(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.alter")
 	if err != nil || len(files) == 0 {
@@ -118,7 +117,7 @@ func TestAlterScript(t *testing.T) {
 	}
 }
 
-// FuzzParseAlter: nothing panics, and what is accepted can be applied or refused, leaving a document that can be read again.
+// FuzzParseAlter checks that ParseAlter and Apply never panic, and that the resulting documents round-trip.
 func FuzzParseAlter(f *testing.F) {
 	for _, sql := range []string{
 		"alter vschema add table t", "alter vschema create vindex l using lookup with owner=t, table=main.l, from='a,b'",

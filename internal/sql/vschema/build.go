@@ -12,36 +12,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Input is what a keyspace brings to a Cluster.
+// Input is the definition of one keyspace for NewCluster.
 type Input struct {
-	JSON   string   // its vschema; empty: unsharded if it has one shard or none
+	JSON   string   // the vschema; if empty, unsharded with at most one shard
 	Shards []string // names of its shards
 }
 
-// Problem is a mistake in a vschema or in the routing rules.
+// Problem is a validation error in a vschema or in the routing rules.
 type Problem struct {
 	Keyspace string // empty: the routing rules
-	Place    string // in the document, such as tables.orders.column_vindexes[0]
+	Path     string // JSON path, such as tables.orders.column_vindexes[0]
 	Err      error
 }
 
 func (p *Problem) Error() string {
 	if p.Keyspace == "" {
-		return "routing rules: " + p.Place + ": " + p.Err.Error()
+		return "routing rules: " + p.Path + ": " + p.Err.Error()
 	}
-	return "keyspace " + p.Keyspace + ": " + p.Place + ": " + p.Err.Error()
+	return "keyspace " + p.Keyspace + ": " + p.Path + ": " + p.Err.Error()
 }
 
 // Unwrap returns Err.
 func (p *Problem) Unwrap() error { return p.Err }
 
-// NewCluster compiles the vschemas of all keyspaces and the routing rules. The Cluster is always usable; the problems (each a
-// *Problem) say what in it is not, and what they concern answers with that error.
+// NewCluster compiles the vschemas of all keyspaces and the routing rules. It always returns a usable Cluster. Each error is a *Problem that describes an invalid entry, and looking up an affected table returns that error.
 func NewCluster(inputs map[string]Input, rules string, version uint64) (*Cluster, []error) {
 	return NewClusterWith(inputs, rules, version, vindex.Options{})
 }
 
-// NewClusterWith is NewCluster with what vindexes need from outside, such as the files that their parameters name.
+// NewClusterWith is like NewCluster but accepts vindex options, such as a reader for the files that vindex parameters name.
 func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts vindex.Options) (*Cluster, []error) {
 	b := &builder{
 		cluster: &Cluster{version: version, keyspaces: map[string]*Keyspace{}, global: map[string][]*Table{}},
@@ -52,7 +51,7 @@ func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts 
 	for _, name := range names {
 		b.addKeyspace(name, inputs[name])
 	}
-	// Tables first, then what they say of one another.
+	// Add all tables before resolving the references between them.
 	each := func(do func(k *Keyspace, doc *Document)) {
 		for _, name := range names {
 			if doc := b.docs[name]; doc != nil {
@@ -76,15 +75,14 @@ func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts 
 	}
 	parsed, err := ParseRules(rules)
 	if err != nil {
-		b.problems = append(b.problems, &Problem{Place: "rules", Err: err})
+		b.problems = append(b.problems, &Problem{Path: "rules", Err: err})
 		parsed = &Rules{}
 	}
 	b.problems = append(b.problems, b.cluster.setRules(parsed)...)
 	return b.cluster, b.problems
 }
 
-// Check returns the problems that the keyspace would have with text as its vschema, and those that it would newly cause in other
-// keyspaces or in the routing rules; nil if text may be applied. inputs and rules are the cluster as it is.
+// Check validates text as the new vschema of keyspace, given the current inputs and rules. It returns all problems in that keyspace, and any new problems in other keyspaces or the routing rules. An empty result means that text can be applied.
 func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Options) []error {
 	known := map[string]bool{}
 	_, before := NewClusterWith(inputs, rules, 0, opts)
@@ -104,23 +102,23 @@ func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Op
 	})
 }
 
-// builder makes a Cluster. Its steps run once each, in the order of NewClusterWith.
+// builder builds a Cluster. NewClusterWith runs each of its steps once, in order.
 type builder struct {
 	cluster  *Cluster
-	docs     map[string]*Document // of the keyspaces whose document could be read
+	docs     map[string]*Document // successfully parsed vschemas, by keyspace
 	opts     vindex.Options
 	problems []error
 }
 
-func (b *builder) problem(k *Keyspace, place string, err error) error {
-	p := &Problem{Keyspace: k.Name, Place: place, Err: err}
+func (b *builder) problem(k *Keyspace, path string, err error) error {
+	p := &Problem{Keyspace: k.Name, Path: path, Err: err}
 	b.problems = append(b.problems, p)
-	return errcode.Wrap(errcode.InvalidVSchema, p, k.Name, place+": "+err.Error())
+	return errcode.Wrap(errcode.InvalidVSchema, p, k.Name, path+": "+err.Error())
 }
 
-// breakTable notes a problem of the table; the first one is what its users see.
-func (b *builder) breakTable(t *Table, place string, err error) {
-	wrapped := b.problem(t.Keyspace, "tables."+t.Name+place, err)
+// invalidateTable records a problem with a table. Queries on the table fail with its first problem.
+func (b *builder) invalidateTable(t *Table, path string, err error) {
+	wrapped := b.problem(t.Keyspace, "tables."+t.Name+path, err)
 	if t.broken == nil {
 		t.broken = wrapped
 	}
@@ -140,15 +138,15 @@ func (b *builder) addKeyspace(name string, in Input) {
 		ranges = append(ranges, r)
 	}
 	slices.SortFunc(k.Shards, func(a, b ShardInfo) int { return vindex.CompareRanges(a.Range, b.Range) })
-	// A keyspace that is being split still has its one shard beside the new ones.
-	split := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.Whole)
+	// An unsharded keyspace that is being resharded still has its original shard alongside the new ones.
+	split := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
 	if strings.TrimSpace(in.JSON) == "" {
 		k.Sharded = split
 		return
 	}
 	doc, err := Parse(in.JSON)
 	if err != nil {
-		k.Sharded = true // nothing is known of its tables, so that none may be used
+		k.Sharded = true // the tables are unknown, so none may be used
 		k.broken = b.problem(k, "vschema", err)
 		return
 	}
@@ -167,52 +165,52 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 		if td.Pinned != "" {
 			id, err := hex.DecodeString(td.Pinned)
 			if err != nil {
-				b.breakTable(t, ".pinned", err)
+				b.invalidateTable(t, ".pinned", err)
 			}
 			t.Pinned = id
 		}
 		b.addColumns(t, td)
-		hasVindexes, placed := len(td.ColumnVindexes) > 0, t.Reference || td.Pinned != ""
+		hasVindexes, fixedLocation := len(td.ColumnVindexes) > 0, t.Reference || td.Pinned != ""
 		switch {
 		case td.Source != "" && !t.Reference:
-			b.breakTable(t, ".source", errors.New("only a table of type reference has a source"))
+			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
 		case !k.Sharded:
 		case t.Type == TypeSequence && td.Pinned == "":
-			b.breakTable(t, ".type", errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
-		case placed && hasVindexes:
-			b.breakTable(t, ".column_vindexes", errors.New("a reference or pinned table has no vindexes: its rows have their place already"))
-		case !placed && !hasVindexes:
-			b.breakTable(t, ".column_vindexes", errors.New("is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
+			b.invalidateTable(t, ".type", errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
+		case fixedLocation && hasVindexes:
+			b.invalidateTable(t, ".column_vindexes", errors.New("a reference or pinned table has no vindexes: remove column_vindexes"))
+		case !fixedLocation && !hasVindexes:
+			b.invalidateTable(t, ".column_vindexes", errors.New("is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
 		}
 	}
 }
 
 func (b *builder) addColumns(t *Table, td TableDoc) {
 	for i, c := range td.Columns {
-		place := fmt.Sprintf(".columns[%d].name", i)
+		path := fmt.Sprintf(".columns[%d].name", i)
 		if err := checkName(c.Name); err != nil {
-			b.breakTable(t, place, err)
+			b.invalidateTable(t, path, err)
 		}
 		if t.Column(c.Name) != nil {
-			b.breakTable(t, place, fmt.Errorf("column %s is there twice", c.Name))
+			b.invalidateTable(t, path, fmt.Errorf("column %s is duplicated", c.Name))
 		}
 		t.Columns = append(t.Columns, Column{Name: c.Name, Type: c.Type, Collation: c.CollationName, Invisible: c.Invisible})
 	}
 }
 
-// addVindexes makes the vindexes. One that can't be made breaks the tables that use it, in addColumnVindexes.
+// addVindexes creates the vindexes. If one is invalid, addColumnVindexes later invalidates the tables that use it.
 func (b *builder) addVindexes(k *Keyspace, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Vindexes)) {
 		vd := doc.Vindexes[name]
-		place := "vindexes." + name
+		path := "vindexes." + name
 		v, err := vindex.New(vd.Type, name, b.qualified(k, vd), b.opts)
 		if err != nil {
-			b.problem(k, place, err)
+			b.problem(k, path, err)
 			continue
 		}
 		if vd.Owner != "" {
 			if err := checkOwner(doc, name, vd.Owner); err != nil {
-				b.problem(k, place+".owner", err)
+				b.problem(k, path+".owner", err)
 				continue
 			}
 		}
@@ -220,8 +218,7 @@ func (b *builder) addVindexes(k *Keyspace, doc *Document) {
 	}
 }
 
-// checkOwner checks that the owner's writes will maintain the lookup table. A vindex that no table uses has no effect, and may be
-// there before its owner: ALTER VSCHEMA makes the one, then the other.
+// checkOwner checks that the owner's writes will maintain the lookup table. An unused vindex has no effect and may exist before its owner, because ALTER VSCHEMA creates them in separate statements.
 func checkOwner(doc *Document, name, owner string) error {
 	uses := func(t TableDoc) bool {
 		return slices.ContainsFunc(t.ColumnVindexes, func(cv ColumnVindexDoc) bool { return cv.Name == name })
@@ -236,7 +233,7 @@ func checkOwner(doc *Document, name, owner string) error {
 	return fmt.Errorf("table %s does not use the vindex in its column_vindexes", owner)
 }
 
-// qualified returns the parameters of a vindex with the keyspace of its lookup table written out, where a bare table name tells it.
+// qualified returns the vindex parameters with the lookup table qualified by its keyspace, if the unqualified name can be resolved.
 func (b *builder) qualified(k *Keyspace, vd VindexDoc) map[string]string {
 	table, ok := vd.Params["table"]
 	if !ok {
@@ -246,17 +243,17 @@ func (b *builder) qualified(k *Keyspace, vd VindexDoc) map[string]string {
 	if err != nil || ks != "" {
 		return vd.Params
 	}
-	home := b.home(k, name)
-	if home == nil {
+	resolved := b.findUnqualified(k, name)
+	if resolved == nil {
 		return vd.Params
 	}
 	params := maps.Clone(vd.Params)
-	params["table"] = home.Keyspace.Name + "." + name
+	params["table"] = resolved.Keyspace.Name + "." + name
 	return params
 }
 
-// home finds a table that a vschema names without a keyspace: in the keyspace itself, else the only one of the name elsewhere.
-func (b *builder) home(k *Keyspace, name string) *Table {
+// findUnqualified resolves an unqualified table name. It prefers keyspace k, and otherwise requires exactly one match in the other keyspaces.
+func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
 	if t := k.tables[name]; t != nil {
 		return t
 	}
@@ -272,14 +269,14 @@ func (b *builder) home(k *Keyspace, name string) *Table {
 	return found
 }
 
-// resolve finds the table that a vschema names as table or keyspace.table; in an unsharded keyspace it need not be declared.
+// resolve finds a table that a vschema names as table or keyspace.table. A table in an unsharded keyspace need not be declared.
 func (b *builder) resolve(k *Keyspace, name string) (*Table, error) {
 	ks, table, err := splitTable(strings.TrimSpace(name))
 	if err != nil {
 		return nil, err
 	}
 	if ks == "" {
-		if t := b.home(k, table); t != nil {
+		if t := b.findUnqualified(k, table); t != nil {
 			return t, nil
 		}
 		return nil, fmt.Errorf("no keyspace, or more than one, declares a table %s: write it as keyspace.table", table)
@@ -298,14 +295,14 @@ func (b *builder) resolve(k *Keyspace, name string) (*Table, error) {
 
 func (b *builder) addColumnVindexes(k *Keyspace, doc *Document) {
 	if !k.Sharded {
-		return // its tables have their place already; vindexes may be prepared for the time when it is sharded
+		return // vindexes may be declared before resharding, but are not used yet
 	}
 	for _, t := range k.Tables() {
 		if t.Reference || t.Pinned != nil {
 			continue
 		}
 		for i, cvd := range doc.Tables[t.Name].ColumnVindexes {
-			place := fmt.Sprintf(".column_vindexes[%d]", i)
+			path := fmt.Sprintf(".column_vindexes[%d]", i)
 			cv, err := b.columnVindex(t, cvd, doc)
 			if err == nil && i == 0 {
 				err = checkPrimary(cv)
@@ -314,7 +311,7 @@ func (b *builder) addColumnVindexes(k *Keyspace, doc *Document) {
 				err = fmt.Errorf("vindex %s maps several columns and can only be the primary (first) one", cv.Name)
 			}
 			if err != nil {
-				b.breakTable(t, place, err)
+				b.invalidateTable(t, path, err)
 				continue
 			}
 			t.ColumnVindexes = append(t.ColumnVindexes, cv)
@@ -348,7 +345,7 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 		return cv, errors.New("column or columns is missing")
 	}
 	if cv.Vindex, ok = t.Keyspace.vindexes[d.Name]; !ok {
-		return cv, fmt.Errorf("vindex %s is not usable (it has a problem of its own)", d.Name)
+		return cv, fmt.Errorf("vindex %s is not usable (its definition is invalid)", d.Name)
 	}
 	if err := checkColumns(t, cv); err != nil {
 		return cv, err
@@ -371,7 +368,7 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	return cv, nil
 }
 
-// checkColumns checks the columns of a column vindex: as many as the vindex maps, each once, and declared where the list is complete.
+// checkColumns checks that a column vindex has the right number of columns and no duplicates. If the table's column list is authoritative, it must include each of them.
 func checkColumns(t *Table, cv ColumnVindex) error {
 	want := 1
 	switch v := cv.Vindex.(type) {
@@ -388,10 +385,10 @@ func checkColumns(t *Table, cv ColumnVindex) error {
 			return fmt.Errorf("column %d: %w", i+1, err)
 		}
 		if cv.Index(c) != i {
-			return fmt.Errorf("column %s is there twice", c)
+			return fmt.Errorf("column %s is duplicated", c)
 		}
 		if t.Authoritative && t.Column(c) == nil {
-			return fmt.Errorf("column %s is not in the table's columns, which are said to be complete", c)
+			return fmt.Errorf("column %s is not in the table's columns, and column_list_authoritative is set", c)
 		}
 	}
 	return nil
@@ -404,7 +401,7 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 			continue
 		}
 		if err := checkName(d.Column); err != nil {
-			b.breakTable(t, ".auto_increment.column", err)
+			b.invalidateTable(t, ".auto_increment.column", err)
 			continue
 		}
 		seq, err := b.resolve(k, d.Sequence)
@@ -414,12 +411,12 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 		case seq.Type != TypeSequence:
 			err = fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq)
 		case seq.broken != nil:
-			err = fmt.Errorf("sequence %s has a problem of its own", seq)
+			err = fmt.Errorf("the definition of sequence %s is invalid", seq)
 		case t.Authoritative && t.Column(d.Column) == nil:
-			err = fmt.Errorf("column %s is not in the table's columns, which are said to be complete", d.Column)
+			err = fmt.Errorf("column %s is not in the table's columns, and column_list_authoritative is set", d.Column)
 		}
 		if err != nil {
-			b.breakTable(t, ".auto_increment", err)
+			b.invalidateTable(t, ".auto_increment", err)
 			continue
 		}
 		t.AutoIncrement = &AutoInc{Column: d.Column, Sequence: seq}
@@ -440,12 +437,12 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 		case source.Type == TypeSequence:
 			err = fmt.Errorf("table %s is a sequence", source)
 		case b.sourceOf(source) != "":
-			err = fmt.Errorf("table %s has itself a source, %s: name that one", source, b.sourceOf(source))
+			err = fmt.Errorf("table %s is itself a copy of %s: use that table as the source", source, b.sourceOf(source))
 		case slices.ContainsFunc(source.ReferencedBy, func(o *Table) bool { return o.Keyspace == k }):
 			err = fmt.Errorf("another table of the keyspace has the source %s already", source)
 		}
 		if err != nil {
-			b.breakTable(t, ".source", err)
+			b.invalidateTable(t, ".source", err)
 			continue
 		}
 		t.Source = source

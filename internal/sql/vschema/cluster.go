@@ -1,8 +1,6 @@
-// Package vschema is the model of how a cluster's keyspaces, tables and columns are sharded: it reads the vschemas and
-// routing rules that operators write, checks them, and compiles them into an immutable, indexed Cluster for the planner.
+// Package vschema models how keyspaces and tables are sharded. It parses and validates vschemas and routing rules, and compiles them into an immutable, indexed Cluster for the planner.
 //
-// It refuses to guess: an entry that contradicts another is a problem with a place and a reason, the table concerned answers with that
-// error, and all other tables work. It does no I/O, knows no columns that the vschema does not name, and never changes a Cluster.
+// An invalid or conflicting entry is reported as a Problem with its path and cause. Lookups of the affected table return that error, and other tables continue to work. The package performs no I/O, so it knows only the columns that the vschema lists.
 package vschema
 
 import (
@@ -19,11 +17,11 @@ const (
 	TypeReference = "reference"
 )
 
-// Cluster is the compiled vschema of all keyspaces. It is immutable: everything that it hands out is shared and must not be changed.
+// Cluster is the compiled vschema of all keyspaces. It is immutable. The values that it returns are shared, and callers must not modify them.
 type Cluster struct {
 	version   uint64
 	keyspaces map[string]*Keyspace
-	global    map[string][]*Table // by name, of the keyspaces without RequireExplicitRouting
+	global    map[string][]*Table // by table name; excludes keyspaces with RequireExplicitRouting
 	rules     routes
 }
 
@@ -31,13 +29,13 @@ type Cluster struct {
 type Keyspace struct {
 	Name                   string
 	Sharded                bool
-	Shards                 []ShardInfo // sorted by range; as they were when the Cluster was made
-	RequireExplicitRouting bool        // its tables are found only by keyspace
+	Shards                 []ShardInfo // sorted by range; a snapshot from when the Cluster was built
+	RequireExplicitRouting bool        // exclude its tables from global routing
 	ForeignKeyMode         string      // "" or unspecified, disallow, unmanaged, managed
 
 	tables   map[string]*Table
 	vindexes map[string]vindex.Vindex
-	broken   error // the whole vschema is not usable
+	broken   error // set if the whole vschema is invalid
 }
 
 // ShardInfo is a shard's name and range.
@@ -51,16 +49,16 @@ type Table struct {
 	Keyspace       *Keyspace
 	Name           string
 	Type           string         // "", TypeSequence or TypeReference
-	ColumnVindexes []ColumnVindex // the first is the primary; none in unsharded keyspaces, for reference and for pinned tables
-	AutoIncrement  *AutoInc       // nil: the servers' own, if any
+	ColumnVindexes []ColumnVindex // primary first; empty for unsharded, reference and pinned tables
+	AutoIncrement  *AutoInc       // nil if no sequence is used
 	Pinned         []byte         // not nil: all rows are on the shard of this keyspace id
 	Reference      bool           // every shard has all rows
-	Source         *Table         // of a reference table: where it is written first; nil: it has no other home
+	Source         *Table         // source of a reference table, which is written first; may be nil
 	ReferencedBy   []*Table       // the reference tables whose Source this is, sorted by keyspace
-	Columns        []Column       // as far as the vschema names them
-	Authoritative  bool           // Columns are all columns, in order
+	Columns        []Column       // the columns listed in the vschema
+	Authoritative  bool           // Columns is complete and in table order
 
-	broken error // using the table is this error
+	broken error // set if the table's definition is invalid
 }
 
 // Column is a column that the vschema names. Names are compared without regard to case.
@@ -73,44 +71,44 @@ type Column struct {
 
 // ColumnVindex ties columns of a table to a vindex.
 type ColumnVindex struct {
-	Name    string // of the vindex
+	Name    string // vindex name
 	Columns []string
 	Vindex  vindex.Vindex
 	Owned   bool   // writes of this table maintain the lookup table
 	Lookup  *Table // the lookup table; nil for functional vindexes
 }
 
-// AutoInc says which sequence fills a column that an INSERT leaves out.
+// AutoInc specifies the sequence that fills a column when an INSERT omits it.
 type AutoInc struct {
 	Column   string
 	Sequence *Table
 }
 
-// Version returns the number that NewCluster was given: plans made with one Cluster are not for another.
+// Version returns the version passed to NewCluster. A plan is valid only for the Cluster that it was built with.
 func (c *Cluster) Version() uint64 { return c.version }
 
-// Keyspace returns a keyspace, nil if there is none of the name.
+// Keyspace returns the named keyspace, or nil.
 func (c *Cluster) Keyspace(name string) *Keyspace { return c.keyspaces[name] }
 
 // Keyspaces returns all keyspaces, sorted by name.
 func (c *Cluster) Keyspaces() []*Keyspace { return sortedByName(c.keyspaces) }
 
-// Table returns a table that the vschema declares, nil if it declares none of the name; see Cluster.FindTable for the rest.
+// Table returns the named table if the vschema declares it, and nil otherwise. Cluster.FindTable also resolves undeclared tables.
 func (k *Keyspace) Table(name string) *Table { return k.tables[name] }
 
 // Tables returns the tables that the vschema declares, sorted by name.
 func (k *Keyspace) Tables() []*Table { return sortedByName(k.tables) }
 
-// Vindex returns a vindex, nil if there is none of the name, or it is not usable.
+// Vindex returns the named vindex, or nil if it is missing or invalid.
 func (k *Keyspace) Vindex(name string) vindex.Vindex { return k.vindexes[name] }
 
-// Err returns why no table of the keyspace can be used; nil if they can.
+// Err returns the error that makes the whole keyspace unusable, or nil.
 func (k *Keyspace) Err() error { return k.broken }
 
-// Err returns why the table can't be used; nil if it can.
+// Err returns the error that makes the table unusable, or nil.
 func (t *Table) Err() error { return t.broken }
 
-// Primary returns the vindex that says where rows are; nil if the table has none.
+// Primary returns the table's primary vindex, or nil if it has none.
 func (t *Table) Primary() *ColumnVindex {
 	if len(t.ColumnVindexes) == 0 {
 		return nil
@@ -118,7 +116,7 @@ func (t *Table) Primary() *ColumnVindex {
 	return &t.ColumnVindexes[0]
 }
 
-// Owned returns the vindexes whose lookup tables follow this table's rows.
+// Owned returns the lookup vindexes that writes to this table maintain.
 func (t *Table) Owned() []*ColumnVindex {
 	var owned []*ColumnVindex
 	for i := range t.ColumnVindexes {
@@ -129,7 +127,7 @@ func (t *Table) Owned() []*ColumnVindex {
 	return owned
 }
 
-// Column returns the column of the name (in any case), nil if the vschema does not name it.
+// Column returns the named column, ignoring case, or nil if the vschema does not list it.
 func (t *Table) Column(name string) *Column {
 	for i := range t.Columns {
 		if strings.EqualFold(t.Columns[i].Name, name) {
@@ -142,12 +140,12 @@ func (t *Table) Column(name string) *Column {
 // String returns keyspace.table.
 func (t *Table) String() string { return t.Keyspace.Name + "." + t.Name }
 
-// Index returns where in the vindex' columns the column stands, in any case; -1 if it is not one of them.
+// Index returns the position of column among the vindex's columns, ignoring case, or -1.
 func (cv *ColumnVindex) Index(column string) int {
 	return slices.IndexFunc(cv.Columns, func(c string) bool { return strings.EqualFold(c, column) })
 }
 
-// Locate returns the index of the shard that holds the keyspace id, among shards sorted by range; -1 if none does. It allocates nothing.
+// Locate returns the index of the shard that contains the keyspace ID, or -1. shards must be sorted by range. Locate does not allocate.
 func Locate(shards []ShardInfo, id []byte) int {
 	lo, hi := 0, len(shards)
 	for lo < hi { // the first shard that starts above id
@@ -163,8 +161,8 @@ func Locate(shards []ShardInfo, id []byte) int {
 	return -1
 }
 
-// Within returns the shards that a destination may be on, in their order: none, one, or those that its range touches.
-func Within(shards []ShardInfo, d vindex.Dest) []ShardInfo {
+// ShardsFor returns the shards that contain or overlap the destination, in their original order.
+func ShardsFor(shards []ShardInfo, d vindex.Dest) []ShardInfo {
 	switch d.Kind {
 	case vindex.DestID:
 		if i := Locate(shards, d.ID); i >= 0 {

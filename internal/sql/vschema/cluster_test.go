@@ -75,7 +75,7 @@ func TestCompiledModel(t *testing.T) {
 		t.Errorf("auto increment: %+v", a)
 	}
 	if customers.Column("EMAIL") == nil || customers.Column("nosuch") != nil {
-		t.Error("columns must be found in any case, and no others")
+		t.Error("Column must ignore case and return nil for unknown columns")
 	}
 	products, err := c.FindTable("", "shop", "products")
 	if err != nil || !products.Reference || products.Source == nil || products.Source.String() != "main.products" {
@@ -106,7 +106,7 @@ func TestFindTable(t *testing.T) {
 		{c, "", "", "orders", "shop.orders", 0, true},
 		{c, "", "", "products", "main.products", 0, false}, // the source of the reference
 		{c, "", "", "undeclared", "", errcode.NoKeyspace, false},
-		{c, "shop", "", "Orders", "", errcode.NoSuchTable, false}, // table names have a case
+		{c, "shop", "", "Orders", "", errcode.NoSuchTable, false}, // table names are case-sensitive
 		{c, "nosuch", "", "orders", "", errcode.NoSuchKeyspace, false},
 		{c, "shop", "nosuch", "orders", "", errcode.NoSuchKeyspace, false},
 		{single, "", "", "anything", "only.anything", 0, false},
@@ -129,7 +129,7 @@ func TestShardedOrNot(t *testing.T) {
 	for _, test := range []struct {
 		json, shards string
 		sharded      bool
-		usable       bool // an undeclared table
+		usable       bool // an undeclared table can be used
 	}{
 		{"", "", false, true},
 		{"", "0", false, true},
@@ -151,7 +151,7 @@ func TestShardedOrNot(t *testing.T) {
 	}
 }
 
-// TestDocumentation: what docs/vschema.md shows is accepted, and every vindex type stands there.
+// TestDocumentation checks that the examples in docs/vschema.md are valid and that it lists every vindex type.
 func TestDocumentation(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/vschema.md")
 	if err != nil {
@@ -233,12 +233,12 @@ func TestRoutingRules(t *testing.T) {
 			t.Errorf("%+v: %v, %v", test, got, err)
 		}
 	}
-	if _, err := c.FindTable("main", "", "gone"); !errcode.Has(err, errcode.TableClosed) {
-		t.Errorf("gone: %v, want closed", err)
+	if _, err := c.FindTable("main", "", "gone"); !errcode.Has(err, errcode.TableDisabled) {
+		t.Errorf("gone: %v, want TableDisabled", err)
 	}
 }
 
-// TestProblems: each mistake is named with its place, its table is refused with the same words, and the others work.
+// TestProblems checks that each problem is reported with its path, that looking up the affected table returns the same message, and that other tables still work.
 func TestProblems(t *testing.T) {
 	sharded := func(tables string) string {
 		return `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "multi": {"type": "multicol", "params": {"column_count": "2"}},
@@ -250,9 +250,9 @@ func TestProblems(t *testing.T) {
 		  "tables": {"u": {"pinned": "00"}, "good": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "x", "name": "many"}]}, ` + tables + `}}`
 	}
 	tests := []struct {
-		name, json string
-		place      string // of the problem, with its reason
-		broken     string // table that must be refused; empty: the whole keyspace
+		name, json  string
+		wantProblem string // path and cause
+		broken      string // table that must be refused; empty: the whole keyspace
 	}{
 		{"no vindex", sharded(`"t": {}`), "tables.t.column_vindexes: is missing", "t"},
 		{"unknown vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "nosuch"}]}`), "tables.t.column_vindexes[0]: the keyspace has no vindex nosuch", "t"},
@@ -264,15 +264,15 @@ func TestProblems(t *testing.T) {
 		{"too many columns", sharded(`"t": {"column_vindexes": [{"columns": ["a", "b"], "name": "hash"}]}`), "maps 1 columns, and 2 are given", "t"},
 		{"too few columns", sharded(`"t": {"column_vindexes": [{"columns": ["a"], "name": "multi"}]}`), "maps 2 columns, and 1 are given", "t"},
 		{"secondary multi", sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"columns": ["a", "b"], "name": "multi"}]}`), "can only be the primary", "t"},
-		{"column twice", sharded(`"t": {"column_vindexes": [{"columns": ["a", "A"], "name": "multi"}]}`), "column A is there twice", "t"},
-		{"lookup without home", sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"column": "x", "name": "nohome"}]}`), "lookup table nosuch.l: there is no keyspace nosuch", "t"},
+		{"column twice", sharded(`"t": {"column_vindexes": [{"columns": ["a", "A"], "name": "multi"}]}`), "column A is duplicated", "t"},
+		{"lookup table in an unknown keyspace", sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"column": "x", "name": "nohome"}]}`), "lookup table nosuch.l: there is no keyspace nosuch", "t"},
 		{"not in the column list", sharded(`"t": {"column_list_authoritative": true, "columns": [{"name": "b"}], "column_vindexes": [{"column": "a", "name": "hash"}]}`), "column a is not in the table's columns", "t"},
-		{"columns twice", sharded(`"t": {"pinned": "00", "columns": [{"name": "b"}, {"name": "B"}]}`), "tables.t.columns[1].name: column B is there twice", "t"},
+		{"columns twice", sharded(`"t": {"pinned": "00", "columns": [{"name": "b"}, {"name": "B"}]}`), "tables.t.columns[1].name: column B is duplicated", "t"},
 		{"sharded sequence", sharded(`"t": {"type": "sequence"}`), "tables.t.type: a sequence belongs in an unsharded keyspace", "t"},
 		{"no such sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "nosuch"}}`), "tables.t.auto_increment: sequence \"nosuch\"", "t"},
 		{"not a sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "main.l"}}`), `table main.l is not declared with "type": "sequence"`, "t"},
 		{"reference with vindex", sharded(`"t": {"type": "reference", "column_vindexes": [{"column": "a", "name": "hash"}]}`), "a reference or pinned table has no vindexes", "t"},
-		{"source of its own", sharded(`"t": {"type": "reference", "source": "ks.good"}`), "table ks.good is in the same keyspace", "t"},
+		{"source in the same keyspace", sharded(`"t": {"type": "reference", "source": "ks.good"}`), "table ks.good is in the same keyspace", "t"},
 		{"source without reference", sharded(`"t": {"pinned": "00", "source": "main.l"}`), "only a table of type reference has a source", "t"},
 		{"unsharded with shards", `{"tables": {"t": {}}}`, "sharded: is false, but the keyspace has the shards -80, 80-", ""},
 		{"not JSON", `{"sharded": tru}`, "vschema: sharded: not valid JSON", ""},
@@ -291,8 +291,8 @@ func TestProblems(t *testing.T) {
 			for _, p := range problems {
 				all += p.Error() + "\n"
 			}
-			if !strings.Contains(all, "keyspace ks: ") || !strings.Contains(all, test.place) {
-				t.Errorf("problems are %q, want one with %q", all, test.place)
+			if !strings.Contains(all, "keyspace ks: ") || !strings.Contains(all, test.wantProblem) {
+				t.Errorf("problems are %q, want one with %q", all, test.wantProblem)
 			}
 			if test.broken == "-" {
 				return
@@ -301,12 +301,12 @@ func TestProblems(t *testing.T) {
 			if table == "" {
 				table = "t"
 			}
-			words := test.place
+			words := test.wantProblem
 			if strings.HasPrefix(words, "vindexes.") {
 				words = "is not usable"
 			}
 			if _, err := c.FindTable("ks", "", table); !errcode.Has(err, errcode.InvalidVSchema) || !strings.Contains(err.Error(), words) {
-				t.Errorf("FindTable(%s): %v, want an invalid vschema: %s", table, err, test.place)
+				t.Errorf("FindTable(%s): %v, want an invalid vschema: %s", table, err, test.wantProblem)
 			}
 			if test.broken != "" {
 				if _, err := c.FindTable("ks", "", "good"); err != nil {
@@ -340,7 +340,7 @@ func TestRuleProblems(t *testing.T) {
 			continue
 		}
 		if _, err := c.FindTable("", "", test.closed); !errcode.Has(err, errcode.InvalidVSchema) {
-			t.Errorf("%s: table %s answers %v, want the rule's error", test.rules, test.closed, err)
+			t.Errorf("%s: table %s returns %v, want the rule's error", test.rules, test.closed, err)
 		}
 	}
 }
@@ -351,14 +351,14 @@ func TestCheck(t *testing.T) {
 	const rules = `{"rules": [{"from_table": "x", "to_tables": ["shop.orders"]}, {"from_keyspace": "y", "to_keyspace": "nosuch"}]}`
 	for _, test := range []struct {
 		keyspace, text string
-		want           []string // beginnings of the problems
+		want           []string // prefixes of the problem messages
 	}{
 		{"shop", shopJSON, nil},
 		{"main", mainJSON, nil},
 		{"new", `{}`, nil},
 		{"main", `{"tables": {"products": {}, "customer_emails": {}}}`, []string{"keyspace shop: tables.customers.auto_increment"}},
 		{"shop", `{"sharded": true}`, []string{"routing rules: rules[0]: to_tables of x"}},
-		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}}, // its own count although they are not new
+		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}}, // the keyspace's existing problems are reported too
 		{"shop", `{`, []string{"keyspace shop: vschema", "routing rules: rules[0]"}},
 	} {
 		got := Check(inputs, rules, test.keyspace, test.text, vindex.Options{})
@@ -378,7 +378,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestLocateAndWithin(t *testing.T) {
+func TestLocateAndShardsFor(t *testing.T) {
 	var shards []ShardInfo
 	for _, name := range []string{"-40", "40-80", "80-c0", "d0-"} { // c0-d0 is missing
 		r, err := vindex.ParseShardName(name)
@@ -410,8 +410,8 @@ func TestLocateAndWithin(t *testing.T) {
 		{vindex.Dest{Kind: vindex.DestRange, Start: []byte{0x7f}, End: []byte{0x80, 0}}, "40-80 80-c0"},
 		{vindex.Dest{Kind: vindex.DestRange}, "-40 40-80 80-c0 d0-"},
 	} {
-		if got := names(Within(shards, test.dest)); got != test.want {
-			t.Errorf("Within(%+v) = %q, want %q", test.dest, got, test.want)
+		if got := names(ShardsFor(shards, test.dest)); got != test.want {
+			t.Errorf("ShardsFor(%+v) = %q, want %q", test.dest, got, test.want)
 		}
 	}
 	id := []byte{0x41, 2}

@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 )
 
-// Document is a keyspace's vschema as it is written: nothing in it is resolved or checked against the rest.
+// Document is a keyspace's vschema as written. Its references are not resolved or validated.
 type Document struct {
 	Sharded                bool                 `json:"sharded"`
 	RequireExplicitRouting bool                 `json:"require_explicit_routing,omitempty"`
@@ -46,7 +46,7 @@ type ColumnVindexDoc struct {
 	Name    string   `json:"name"`
 }
 
-// AutoIncrementDoc says which sequence fills a column.
+// AutoIncrementDoc specifies the sequence that fills a column.
 type AutoIncrementDoc struct {
 	Column   string `json:"column"`
 	Sequence string `json:"sequence"` // table, or keyspace.table
@@ -65,7 +65,7 @@ type ColumnDoc struct {
 	Values        []string `json:"values,omitempty"`
 }
 
-// MultiTenantDoc is kept as it is; Pelorus does not act on it.
+// MultiTenantDoc is preserved in the document but has no effect in Pelorus.
 type MultiTenantDoc struct {
 	TenantIDColumnName string `json:"tenant_id_column_name,omitempty"`
 	TenantIDColumnType string `json:"tenant_id_column_type,omitempty"`
@@ -73,12 +73,11 @@ type MultiTenantDoc struct {
 
 // Limits of a document.
 const (
-	maxDocument = 16 << 20 // bytes; etcd refuses values far smaller, a file may be larger
-	maxName     = 64       // characters, as MySQL's identifiers
+	maxDocument = 16 << 20 // bytes; far above etcd's value limit, to allow for files
+	maxName     = 64       // characters, as for MySQL identifiers
 )
 
-// Parse reads a vschema in JSON. Field names may be written in snake_case or camelCase. The error names the place
-// (tables.orders.column_vindexes[0].column) of the first thing that is unknown, twice there or of a wrong type. Empty text is an empty, unsharded vschema.
+// Parse parses a JSON vschema. Field names may be in snake_case or camelCase. An error includes the path, such as tables.orders.column_vindexes[0].column, of the first field that is unknown, duplicated or of the wrong type. Empty text is an empty, unsharded vschema.
 func Parse(text string) (*Document, error) {
 	doc := &Document{}
 	if strings.TrimSpace(text) == "" {
@@ -211,7 +210,7 @@ func (c *ColumnDoc) decode(n node) error {
 	})
 }
 
-// node is a JSON value and where it stands. JSON null leaves everything at its zero value.
+// node is a JSON value and its path. A JSON null leaves the target at its zero value.
 type node struct {
 	path string
 	raw  json.RawMessage
@@ -234,7 +233,7 @@ func (n node) child(name string, raw json.RawMessage) node {
 	return node{path: name, raw: raw}
 }
 
-// object decodes a JSON object with the fields given; another field is an error.
+// object decodes a JSON object with the given fields. Any other field is an error.
 func (n node) object(fields map[string]func(node) error) error {
 	return n.members(func(name string, n node) error {
 		decode, ok := fields[snake(name)]
@@ -255,7 +254,7 @@ func (n node) entries(each func(name string, n node) error) error {
 	}, func(name string) string { return name })
 }
 
-// members calls each for the members of an object in their order; two members with one identity are an error.
+// members calls each for every member of an object, in order. It rejects two members whose names have the same identity.
 func (n node) members(each func(name string, n node) error, identity func(string) string) error {
 	if n.null() {
 		return nil
@@ -277,7 +276,7 @@ func (n node) members(each func(name string, n node) error, identity func(string
 		}
 		member := n.child(name, raw)
 		if seen[identity(name)] {
-			return member.errorf("is there twice")
+			return member.errorf("is duplicated")
 		}
 		seen[identity(name)] = true
 		if err := each(name, member); err != nil {

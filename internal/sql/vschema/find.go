@@ -13,17 +13,14 @@ const (
 	ReadOnly = "rdonly"
 )
 
-// FindTable finds the table that a statement on primaries names: see FindTableOn.
+// FindTable is FindTableOn for the primary tablet type.
 func (c *Cluster) FindTable(defaultKS, schema, table string) (*Table, error) {
 	return c.FindTableOn(Primary, defaultKS, schema, table)
 }
 
-// FindTableOn finds the table that a statement names, for tablets of the type. schema is the qualifier in the statement,
-// defaultKS what the session uses; both may be empty. Routing rules come first. In an unsharded keyspace a table needs
-// no declaration. Without any keyspace the name must be declared in one alone; if there is but one keyspace, that is meant.
+// FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the statement and defaultKS is the session's keyspace; either may be empty. Routing rules take precedence. A table in an unsharded keyspace need not be declared. If no keyspace is given, exactly one keyspace must declare the table, unless the cluster has only one keyspace.
 //
-// The errors are errcode's: NoSuchKeyspace, NoSuchTable, AmbiguousTable, NoKeyspace, TableClosed by a
-// routing rule, and InvalidVSchema for a table whose declaration or rule has a problem.
+// Errors have the errcode codes NoSuchKeyspace, NoSuchTable, AmbiguousTable, NoKeyspace, TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is invalid).
 func (c *Cluster) FindTableOn(tabletType, defaultKS, schema, table string) (*Table, error) {
 	ks := schema
 	if ks == "" {
@@ -41,7 +38,7 @@ func (c *Cluster) FindTableOn(tabletType, defaultKS, schema, table string) (*Tab
 	return c.findIn(c.rules.keyspace(tabletType, ks), table)
 }
 
-// RoutedTo names the table to which a routing rule leads those who write to a table; "" if none leads elsewhere.
+// RoutedTo returns the table in another keyspace to which a routing rule redirects writes, or "" if there is none.
 func (c *Cluster) RoutedTo(keyspace, table string) string {
 	if r, ok := c.rules.table(Primary, keyspace, table); ok && r.to != nil && r.to.Keyspace.Name != keyspace {
 		return r.to.String()
@@ -92,7 +89,7 @@ func (c *Cluster) findGlobal(table string) (*Table, error) {
 	}
 }
 
-// commonSource returns the one table that the others are references to; nil if there is none: then the name is ambiguous.
+// commonSource returns the table that is the source of all the other tables in found. It returns nil if there is none, in which case the name is ambiguous.
 func commonSource(found []*Table) *Table {
 	for _, t := range found {
 		others := 0

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// tokenKind tells tokens of ALTER VSCHEMA apart.
+// tokenKind is the type of an ALTER VSCHEMA token.
 type tokenKind uint8
 
 const (
@@ -14,7 +14,7 @@ const (
 	tokWord             // a keyword, a bare name or a number
 	tokQuoted           // a name in backticks
 	tokString           // text in quotes
-	tokSign             // one character
+	tokPunct            // one character
 )
 
 type token struct {
@@ -22,9 +22,9 @@ type token struct {
 	text string // without quotes
 }
 
-// is says whether the token is the keyword (in any case) or the sign.
+// is reports whether the token is the given keyword, ignoring case, or the given punctuation.
 func (t token) is(word string) bool {
-	return (t.kind == tokWord || t.kind == tokSign) && strings.EqualFold(t.text, word)
+	return (t.kind == tokWord || t.kind == tokPunct) && strings.EqualFold(t.text, word)
 }
 
 func (t token) describe() string {
@@ -34,7 +34,7 @@ func (t token) describe() string {
 	return fmt.Sprintf("%.40q", t.text)
 }
 
-// lexer cuts a statement into tokens. It knows no more of SQL than ALTER VSCHEMA needs.
+// lexer splits a statement into tokens. It supports only the SQL that ALTER VSCHEMA needs.
 type lexer struct {
 	src string
 	at  int
@@ -55,7 +55,7 @@ func (l *lexer) token() (token, error) {
 		return token{kind: tokWord, text: l.src[from:l.at]}, nil
 	default:
 		l.at++
-		return token{kind: tokSign, text: string(c)}, nil
+		return token{kind: tokPunct, text: string(c)}, nil
 	}
 }
 
@@ -63,7 +63,7 @@ func isWordByte(c byte) bool {
 	return c == '_' || c == '$' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80
 }
 
-// quoted reads up to the closing quote; the quote doubled is one, and in text a backslash escapes.
+// quoted reads through the closing quote. It handles doubled quotes and, in strings, backslash escapes.
 func (l *lexer) quoted(quote byte) (token, error) {
 	t := token{kind: tokString}
 	if quote == '`' {
@@ -101,7 +101,7 @@ func unescape(c byte) byte {
 	return c
 }
 
-// skip passes white space and comments.
+// skip skips whitespace and comments.
 func (l *lexer) skip() error {
 	for l.at < len(l.src) {
 		rest := l.src[l.at:]

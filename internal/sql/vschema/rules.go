@@ -15,16 +15,15 @@ type Rules struct {
 	Rules []Rule `json:"rules"`
 }
 
-// Rule sends what is said to one table or keyspace to another. Its form is told by its fields: a table rule has from_table, a
-// keyspace rule from_keyspace. From names may end in @primary, @replica or @rdonly.
+// Rule redirects queries from one table or keyspace to another. A table rule sets from_table and a keyspace rule sets from_keyspace. Either name may end in @primary, @replica or @rdonly.
 type Rule struct {
 	FromTable    string   `json:"from_table,omitempty"`
-	ToTables     []string `json:"to_tables,omitempty"` // one keyspace.table; none: the table is closed
+	ToTables     []string `json:"to_tables,omitempty"` // one keyspace.table; empty disables the table
 	FromKeyspace string   `json:"from_keyspace,omitempty"`
 	ToKeyspace   string   `json:"to_keyspace,omitempty"`
 }
 
-// ParseRules reads routing rules in JSON: {"rules": [...]}. Empty text is no rules. The error names the place.
+// ParseRules parses routing rules in the JSON form {"rules": [...]}. Empty text means no rules. An error includes the path of the invalid field.
 func ParseRules(text string) (*Rules, error) {
 	rules := &Rules{}
 	if strings.TrimSpace(text) == "" {
@@ -82,10 +81,10 @@ func (r *Rule) decode(n node) error {
 // route is a table rule, resolved.
 type route struct {
 	to  *Table
-	err error // not nil: the table is closed, or the rule is not usable
+	err error // set if the table is disabled or the rule is invalid
 }
 
-// routes are the rules, indexed by what they route from.
+// routes indexes the rules by their source name.
 type routes struct {
 	tables    map[string]route
 	keyspaces map[string]string
@@ -119,18 +118,17 @@ func (r *routes) keyspace(tabletType, ks string) string {
 	return ks
 }
 
-// setRules indexes the rules and returns what is wrong with them. A table whose rule is wrong answers with that error: to
-// ignore the rule could send writes to a table that has moved away.
+// setRules indexes the rules and returns their problems. Looking up a table with an invalid rule returns that error, because ignoring the rule could send writes to a table that has moved.
 func (c *Cluster) setRules(rules *Rules) []error {
 	c.rules = routes{tables: map[string]route{}, keyspaces: map[string]string{}}
 	var problems []error
 	for i, r := range rules.Rules {
-		set := c.setMoveRule
+		set := c.setKeyspaceRule
 		if r.FromTable != "" {
 			set = c.setTableRule
 		}
 		if err := set(r); err != nil {
-			problems = append(problems, &Problem{Place: fmt.Sprintf("rules[%d]", i), Err: err})
+			problems = append(problems, &Problem{Path: fmt.Sprintf("rules[%d]", i), Err: err})
 		}
 	}
 	return problems
@@ -146,14 +144,14 @@ func (c *Cluster) setTableRule(r Rule) error {
 	case err != nil:
 		to = route{err: errcode.Wrap(errcode.InvalidVSchema, err, keyspaceOf(r.FromTable), "routing rule: "+err.Error())}
 	case len(r.ToTables) == 0:
-		to = route{err: errcode.New(errcode.TableClosed, r.FromTable)}
+		to = route{err: errcode.New(errcode.TableDisabled, r.FromTable)}
 	}
 	c.rules.tables[r.FromTable] = to
 	return err
 }
 
-// setMoveRule indexes a rule for a keyspace or a shard. Of two for the same the first counts.
-func (c *Cluster) setMoveRule(r Rule) error {
+// setKeyspaceRule indexes a keyspace rule. If two rules have the same source, the first applies.
+func (c *Cluster) setKeyspaceRule(r Rule) error {
 	index, key := c.rules.keyspaces, r.FromKeyspace
 	if _, dup := index[key]; dup {
 		return errors.New("there is another rule for " + key)
@@ -184,7 +182,7 @@ func checkFrom(from string) error {
 	return nil
 }
 
-// resolveRule finds where a table rule leads; nowhere if the table is closed. Rules do not lead to other rules.
+// resolveRule resolves the target of a table rule. A disabled table has no target. Rules are not applied transitively.
 func (c *Cluster) resolveRule(r Rule) (route, error) {
 	if err := checkFrom(r.FromTable); err != nil || len(r.ToTables) == 0 {
 		return route{}, err
@@ -203,7 +201,7 @@ func (c *Cluster) resolveRule(r Rule) (route, error) {
 	return route{to: t}, nil
 }
 
-// splitTable reads "table" or "keyspace.table"; either part may stand in backticks.
+// splitTable parses "table" or "keyspace.table". Either name may be quoted with backticks.
 func splitTable(name string) (keyspace, table string, err error) {
 	keyspace, table, qualified := strings.Cut(name, ".")
 	if !qualified {

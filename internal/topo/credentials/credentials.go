@@ -1,6 +1,4 @@
-// Package credentials keeps the passwords of Pelorus' own accounts on the servers in a file that only its owner can read.
-//
-// It neither creates accounts nor talks to servers, and it never prints a password.
+// Package credentials stores the passwords of the MySQL accounts that Pelorus uses, in a file that only its owner can read. It never prints a password and does not create the accounts.
 package credentials
 
 import (
@@ -17,8 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/durable"
 )
 
-// maxFile bounds the file: four logins are a few hundred bytes.
-const maxFile = 64 << 10
+// maxFileSize limits the file size. Four logins need a few hundred bytes.
+const maxFileSize = 64 << 10
 
 // Login is one account.
 type Login struct {
@@ -29,17 +27,16 @@ type Login struct {
 // String keeps the password out of logs.
 func (l Login) String() string { return l.User + ":(hidden)" }
 
-// Credentials are the logins that roles use on the servers.
+// Credentials holds the MySQL login for each role.
 type Credentials struct {
-	// App is the gateway's, DBA the agent's, Repl that of replicas, Stream that of change streams.
+	// App is used by gateways, DBA by agents, Repl by replicas, and Stream by change streams.
 	App    Login `yaml:"app"`
 	DBA    Login `yaml:"dba"`
 	Repl   Login `yaml:"repl"`
 	Stream Login `yaml:"stream"`
 }
 
-// Generate makes the usual accounts with new random passwords of 26 letters and digits (130 bits): long enough for any
-// server's policy, short enough for MariaDB's and MySQL's limit of 32 for a replication password.
+// Generate returns the default accounts with random passwords of 26 letters and digits (130 bits). That is long enough for any password policy and within the 32-character limit for replication passwords.
 func Generate() Credentials {
 	login := func(user string) Login { return Login{User: user, Password: rand.Text()} }
 	return Credentials{
@@ -47,7 +44,7 @@ func Generate() Credentials {
 	}
 }
 
-// Validate says what is missing.
+// Validate returns an error for each missing or invalid login.
 func (c Credentials) Validate() error {
 	var errs []error
 	for _, a := range []struct {
@@ -60,7 +57,7 @@ func (c Credentials) Validate() error {
 		case strings.ContainsAny(a.login.User+a.login.Password, "\x00\r\n"):
 			errs = append(errs, fmt.Errorf("%s: control characters are not allowed", a.name))
 		case a.name == "repl" && len(a.login.Password) > 32:
-			errs = append(errs, fmt.Errorf("repl: servers take at most 32 characters as a replication password"))
+			errs = append(errs, fmt.Errorf("repl: a replication password must not exceed 32 characters"))
 		}
 	}
 	return errors.Join(errs...)
@@ -73,7 +70,7 @@ func Load(path string) (Credentials, error) {
 		return Credentials{}, fmt.Errorf("open the credentials: %w", err)
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
+	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
 		return Credentials{}, fmt.Errorf("read the credentials %s: %w", path, err)
 	}
@@ -84,21 +81,21 @@ func Load(path string) (Credentials, error) {
 	return c, nil
 }
 
-// Parse reads the text of a credentials file. Unknown fields are refused: a misspelt one would be a missing password.
+// Parse parses a credentials file. It rejects unknown fields, because a misspelled field would silently leave a password empty.
 func Parse(b []byte) (Credentials, error) {
-	if len(b) > maxFile {
-		return Credentials{}, fmt.Errorf("longer than %d bytes", maxFile)
+	if len(b) > maxFileSize {
+		return Credentials{}, fmt.Errorf("longer than %d bytes", maxFileSize)
 	}
 	var c Credentials
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(&c); err != nil {
-		return Credentials{}, fmt.Errorf("write app, dba, repl and stream, each with user and password: %w", err)
+		return Credentials{}, fmt.Errorf("expected the keys app, dba, repl and stream, each with user and password: %w", err)
 	}
 	return c, c.Validate()
 }
 
-// Save writes the file with mode 0600, whole or not at all, also when the power fails.
+// Save writes the file atomically and durably with mode 0600.
 func (c Credentials) Save(path string) error {
 	if err := c.Validate(); err != nil {
 		return err

@@ -26,7 +26,7 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 	other := credentials.Generate()
 	if other.DBA.Password == c.DBA.Password || c.DBA.Password == c.App.Password || len(c.Repl.Password) > 32 {
-		t.Error("passwords are not what they should be")
+		t.Error("generated passwords are repeated or too long")
 	}
 	if entries, _ := os.ReadDir(filepath.Dir(path)); len(entries) != 1 {
 		t.Errorf("files left behind: %v", entries)
@@ -36,7 +36,7 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejectsInvalidFiles(t *testing.T) {
 	good := "app: {user: a, password: p}\ndba: {user: b, password: p}\nrepl: {user: c, password: p}\nstream: {user: d, password: p}\n"
 	if _, err := credentials.Parse([]byte(good)); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("app: {user: a, password: p}"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if c, err := credentials.Parse(b); err == nil && c.Validate() != nil {
-			t.Error("accepted what is invalid")
+			t.Error("Parse accepted invalid credentials")
 		}
 	})
 }

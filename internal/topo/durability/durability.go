@@ -1,6 +1,4 @@
-// Package durability is the rule for who must acknowledge a commit before the client hears of it.
-//
-// It only reads records: it sets nothing on servers and does not look whether the replicas are there.
+// Package durability determines which replicas must acknowledge a commit under a keyspace's durability policy. It uses only topology records and does not check whether the replicas are running.
 package durability
 
 import (
@@ -9,11 +7,10 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// Acks is how many replicas must have a commit under semi-sync.
+// Acks is the number of semi-sync ACKs that a commit requires.
 const Acks = 1
 
-// Acknowledges says whether a tablet is of a type that acknowledges commits while it is a replica. The record of a former primary
-// may still say primary.
+// Acknowledges reports whether a tablet's type makes it a semi-sync acker while it is a replica. PRIMARY is included because a former primary's record may still have that type.
 func Acknowledges(t *topov1.Tablet) bool {
 	switch t.GetType() {
 	case topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_PRIMARY:
@@ -22,28 +19,26 @@ func Acknowledges(t *topov1.Tablet) bool {
 	return false
 }
 
-// Ackers returns the aliases of the tablets that acknowledge commits of the primary, in order. Under cross_cell those in other cells
-// than the primary's do, so that the loss of a cell loses nothing; where there is none all do, which is better than nobody.
+// Ackers returns the sorted aliases of the tablets that send semi-sync ACKs to the primary. Under cross_cell only tablets outside the primary's cell do, so that losing a cell loses no data. If there are none, it falls back to all eligible tablets.
 func Ackers(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string) []string {
-	var all, across []string
+	var all, otherCells []string
 	for alias, t := range tablets {
 		if alias == primary || !Acknowledges(t) {
 			continue
 		}
 		all = append(all, alias)
 		if t.GetCell() != tablets[primary].GetCell() {
-			across = append(across, alias)
+			otherCells = append(otherCells, alias)
 		}
 	}
-	if keyspace.GetDurability() == topov1.Durability_DURABILITY_CROSS_CELL && len(across) >= Acks {
-		all = across
+	if keyspace.GetDurability() == topov1.Durability_DURABILITY_CROSS_CELL && len(otherCells) >= Acks {
+		all = otherCells
 	}
 	slices.Sort(all)
 	return all
 }
 
-// SemiSync says whether commits on the primary wait for an acknowledgement: as the keyspace's record says, and where it
-// says nothing if at least two replicas can acknowledge, so that the loss of one does not stop all writes.
+// SemiSync reports whether commits on the primary must wait for an ACK under the keyspace's policy. Without an explicit policy it requires at least two ackers, so that losing one does not block all writes.
 func SemiSync(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string) bool {
 	ackers := len(Ackers(keyspace, tablets, primary))
 	switch keyspace.GetDurability() {

@@ -48,7 +48,7 @@ func TestCrossCell(t *testing.T) {
 	keyspace := &topov1.Keyspace{Durability: topov1.Durability_DURABILITY_CROSS_CELL.Enum()}
 	for primary, want := range map[string]string{"a-1": "[b-3 c-4]", "b-3": "[a-1 a-2 c-4]"} {
 		if got := fmt.Sprint(durability.Ackers(keyspace, tablets, primary)); got != want {
-			t.Errorf("under %s: %s, want %s", primary, got, want)
+			t.Errorf("with primary %s: %s, want %s", primary, got, want)
 		}
 	}
 	delete(tablets, "b-3")

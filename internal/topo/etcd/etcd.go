@@ -1,7 +1,6 @@
-// Package etcd is the topology store on an etcd cluster, by the v3 API.
+// Package etcd implements topo.Store with the etcd v3 API.
 //
-// It keeps no cache and decides nothing but which members to keep away from: reads are linearizable, writes are transactions,
-// and an error other than the store's own means that nobody knows whether the write happened.
+// Reads are linearizable and uncached, and writes are transactions. The store avoids unresponsive members. After any error other than those that package topo defines, the outcome of a write is unknown.
 package etcd
 
 import (
@@ -27,35 +26,35 @@ import (
 )
 
 const (
-	// DefaultPrefix stands before all keys of a cluster.
+	// DefaultPrefix is the default prefix of all keys of a cluster.
 	DefaultPrefix = "/pelorus"
-	// page is how many keys one request lists: 1,000 records of about 200 bytes are far below etcd's message limits.
-	page = 1000
-	// maxTxnOps is the contract's limit, below etcd's default of 128 operations.
+	// listPageSize is the number of keys per list request. 1,000 records of about 200 bytes are well below etcd's message limits.
+	listPageSize = 1000
+	// maxTxnOps is the limit that topo.Store specifies. It is below etcd's default of 128 operations.
 	maxTxnOps = 100
-	// repeatTime bounds the repetition of a transaction whose answer was lost: etcd answers it in some ms, if it is there.
-	repeatTime = 2 * time.Second
-	// listAttempts bounds how often a list is begun anew because its revision was compacted between two pages.
+	// txnRetryTimeout limits the retry of a transaction whose response was lost. A healthy etcd responds within milliseconds.
+	txnRetryTimeout = 2 * time.Second
+	// listAttempts limits how often a list restarts because its revision was compacted between pages.
 	listAttempts = 3
 )
 
-// Config says how to reach etcd.
+// Config holds the etcd connection settings.
 type Config struct {
 	// Endpoints are URLs or HOST:PORT.
 	Endpoints []string
 	// Prefix separates clusters that share one etcd; DefaultPrefix if empty.
 	Prefix string
-	// Username and Password are for an etcd with authentication; empty otherwise.
+	// Username and Password are set only if etcd requires authentication.
 	Username, Password string
-	// CAFile, CertFile and KeyFile turn TLS on: whom to trust (the system's roots if empty), and the client's own identity.
+	// CAFile, CertFile and KeyFile enable TLS. CAFile defaults to the system roots. CertFile and KeyFile are the client certificate and its key.
 	CAFile, CertFile, KeyFile string
-	// DialTimeout bounds the first contact when a password is used; 5 s if zero.
+	// DialTimeout limits the initial connection when a password is used. The default is 5s.
 	DialTimeout time.Duration
-	// Logger gets the client's warnings; slog.Default if nil.
+	// Logger receives the client's warnings. The default is slog.Default.
 	Logger *slog.Logger
 }
 
-// Validate says what is wrong with the configuration.
+// Validate returns an error if the configuration is invalid.
 func (c Config) Validate() error {
 	if len(c.Endpoints) == 0 {
 		return fmt.Errorf("etcd: no endpoint given: %w", topo.ErrInvalid)
@@ -74,15 +73,15 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Store is a topo.Store on etcd. Make it with Open.
+// Store is a topo.Store backed by etcd. Create it with Open.
 type Store struct {
 	client *clientv3.Client
 	// members is nil with a single endpoint.
-	members *members
+	members *memberMonitor
 	prefix  string
 }
 
-// Open makes the store. It doesn't wait for etcd: a cluster that is away shows at the first call.
+// Open creates a store without waiting for a connection. An unreachable cluster is reported by the first request.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -107,7 +106,7 @@ func Open(cfg Config) (*Store, error) {
 		Endpoints: cfg.Endpoints, Username: cfg.Username, Password: cfg.Password, TLS: tlsConfig,
 		DialTimeout: timeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 3 * time.Second,
 		Logger: ZapLogger(log.With("client", "etcd"), slog.LevelError),
-		// After an outage of minutes the connection must be back in a second, not in gRPC's default of up to two minutes.
+		// Reconnect within a second after a long outage. gRPC's default backoff grows to two minutes.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
 			MinConnectTimeout: 3 * time.Second,
@@ -125,7 +124,7 @@ func Open(cfg Config) (*Store, error) {
 	return &Store{client: client, members: members, prefix: prefix + "/"}, nil
 }
 
-// tls returns nil where no endpoint and no file asks for TLS.
+// tls returns the TLS configuration, or nil if no endpoint or file requires TLS.
 func (c Config) tls() (*tls.Config, error) {
 	wanted := c.CAFile != "" || c.CertFile != ""
 	for _, e := range c.Endpoints {
@@ -144,7 +143,7 @@ func (c Config) tls() (*tls.Config, error) {
 		}
 		out.RootCAs = x509.NewCertPool()
 		if !out.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("etcd: %s holds no certificate: %w", c.CAFile, topo.ErrInvalid)
+			return nil, fmt.Errorf("etcd: %s contains no certificate: %w", c.CAFile, topo.ErrInvalid)
 		}
 	}
 	if c.CertFile != "" {
@@ -170,10 +169,10 @@ func (s *Store) Get(ctx context.Context, key string) (topo.KV, error) {
 }
 
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return ask(ctx, s.members, func(ctx context.Context) (*clientv3.GetResponse, error) { return s.client.Get(ctx, key, opts...) })
+	return withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.GetResponse, error) { return s.client.Get(ctx, key, opts...) })
 }
 
-// List implements topo.Store. Long lists are read in pages of one revision.
+// List implements topo.Store. Long lists are read in pages at a single revision.
 func (s *Store) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
 	var err error
 	for range listAttempts {
@@ -194,7 +193,7 @@ func (s *Store) list(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 	var kvs []topo.KV
 	var rev int64
 	for {
-		resp, err := s.get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(page), clientv3.WithRev(rev))
+		resp, err := s.get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(listPageSize), clientv3.WithRev(rev))
 		if err != nil {
 			return nil, 0, err
 		}
@@ -214,7 +213,7 @@ func (s *Store) list(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 // Txn implements topo.Store.
 func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return 0, fmt.Errorf("a transaction of %d comparisons and %d changes is over the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+		return 0, fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
 	}
 	ifs := make([]clientv3.Cmp, len(cmps))
 	for i, c := range cmps {
@@ -229,17 +228,17 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 		}
 	}
 	resp, err := s.commit(ctx, ifs, thens)
-	if err != nil && unclear(err) && ctx.Err() == nil && s.members != nil && countsOnce(cmps, ops) {
-		again, cancel := context.WithTimeout(ctx, repeatTime)
-		// That it is refused now says nothing: the first one may be why. Then nobody knows, as before.
-		if second, err2 := s.commit(again, ifs, thens); err2 == nil && second.Succeeded {
+	if err != nil && isAmbiguous(err) && ctx.Err() == nil && s.members != nil && appliesAtMostOnce(cmps, ops) {
+		retryCtx, cancel := context.WithTimeout(ctx, txnRetryTimeout)
+		// A failed comparison is inconclusive, because the first attempt may have succeeded. The outcome then remains unknown.
+		if second, err2 := s.commit(retryCtx, ifs, thens); err2 == nil && second.Succeeded {
 			resp, err = second, nil
 		}
 		cancel()
 	}
 	switch {
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
-		return 0, fmt.Errorf("etcd transaction: its lease: %w", topo.ErrNotFound)
+		return 0, fmt.Errorf("etcd transaction: lease %w", topo.ErrNotFound)
 	case errors.Is(err, rpctypes.ErrDuplicateKey):
 		return 0, fmt.Errorf("etcd transaction changes a key twice: %w", topo.ErrInvalid)
 	case err != nil:
@@ -250,17 +249,16 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	return resp.Header.Revision, nil
 }
 
-// commit sends a transaction once. It waits as long as ctx allows, or until its member is found to be silent.
+// commit sends a transaction once. It waits until ctx is done or the member is found to be unresponsive.
 func (s *Store) commit(ctx context.Context, ifs []clientv3.Cmp, thens []clientv3.Op) (*clientv3.TxnResponse, error) {
 	if s.members != nil {
-		defer time.AfterFunc(patience, s.members.doubt).Stop()
+		defer time.AfterFunc(slowRequestTimeout, s.members.triggerProbe).Stop()
 	}
 	return s.client.Txn(ctx).If(ifs...).Then(thens...).Commit()
 }
 
-// countsOnce says whether a transaction can't happen twice however often and late it arrives: it changes a key that it wants to find at a
-// revision, which never comes back. A key that must not exist may be gone again by then.
-func countsOnce(cmps []topo.Cmp, ops []topo.Op) bool {
+// appliesAtMostOnce reports whether a transaction is safe to resend. That is the case if it modifies a key that it requires to be at a specific revision, because revisions never repeat. Requiring a key to be absent is not enough, since the key may be deleted again.
+func appliesAtMostOnce(cmps []topo.Cmp, ops []topo.Op) bool {
 	return slices.ContainsFunc(cmps, func(c topo.Cmp) bool {
 		return c.Revision != 0 && slices.ContainsFunc(ops, func(op topo.Op) bool { return op.Key == c.Key })
 	})
@@ -274,9 +272,7 @@ func describe(cmps []topo.Cmp) string {
 	return strings.Join(keys, ", ")
 }
 
-// Watch implements topo.Store. The client mends a lost connection inside, and goes on at another member from the revision where it was;
-// members sees to it that the connection to one that stands still is lost. A member that lost its leader ends the watch, so that nobody
-// goes on with what a cut-off minority believes.
+// Watch implements topo.Store. After a lost connection, the client resumes on another member from its last revision. memberMonitor closes connections to stalled members to trigger this. A member without a leader ends the watch, so that callers do not rely on a partitioned minority.
 func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-chan []topo.Event, error) {
 	in := s.client.Watch(clientv3.WithRequireLeader(ctx), s.prefix+prefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1))
 	out := make(chan []topo.Event)
@@ -284,7 +280,7 @@ func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-cha
 	return out, nil
 }
 
-// forward hands on the events of each revision as one batch.
+// forward sends the events of each revision as one batch.
 func (s *Store) forward(ctx context.Context, in clientv3.WatchChan, out chan<- []topo.Event) {
 	defer close(out)
 	for resp := range in {
@@ -314,13 +310,13 @@ func (s *Store) events(in []*clientv3.Event) []topo.Event {
 	return out
 }
 
-// Grant implements topo.Store. Etcd counts in seconds: the ttl is rounded up.
+// Grant implements topo.Store. The ttl is rounded up to whole seconds.
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
 	if ttl <= 0 {
-		return 0, fmt.Errorf("lease of %s: %w", ttl, topo.ErrInvalid)
+		return 0, fmt.Errorf("lease TTL %s: %w", ttl, topo.ErrInvalid)
 	}
-	// A lease whose answer was lost ends by itself.
-	resp, err := ask(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+	// Retrying is safe, because a lease whose response was lost simply expires.
+	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.client.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
 	})
 	if err != nil {
@@ -331,7 +327,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 
 // KeepAlive implements topo.Store.
 func (s *Store) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	resp, err := ask(ctx, s.members, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) { return s.keepAlive(ctx, id) })
+	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) { return s.keepAlive(ctx, id) })
 	if err != nil {
 		return 0, leaseError(ctx, "keep alive", id, err)
 	}
@@ -341,8 +337,7 @@ func (s *Store) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, 
 	return time.Duration(resp.TTL) * time.Second, nil
 }
 
-// keepAlive asks once over a stream of its own and waits for a connection as long as ctx allows: the client's own way repeats a
-// failing request without a pause for as long as etcd is away.
+// keepAlive sends one renewal on a dedicated stream and waits for a connection until ctx is done. The etcd client's own method retries in a busy loop while etcd is unreachable.
 func (s *Store) keepAlive(ctx context.Context, id topo.LeaseID) (*etcdserverpb.LeaseKeepAliveResponse, error) {
 	ctx, cancel := context.WithCancel(ctx) // ends the stream
 	defer cancel()
@@ -358,7 +353,7 @@ func (s *Store) keepAlive(ctx context.Context, id topo.LeaseID) (*etcdserverpb.L
 
 // TimeToLive implements topo.Store.
 func (s *Store) TimeToLive(ctx context.Context, id topo.LeaseID) (left, granted time.Duration, err error) {
-	resp, err := ask(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
 		return s.client.TimeToLive(ctx, clientv3.LeaseID(id))
 	})
 	if err != nil {
@@ -372,7 +367,7 @@ func (s *Store) TimeToLive(ctx context.Context, id topo.LeaseID) (left, granted 
 
 // Revoke implements topo.Store.
 func (s *Store) Revoke(ctx context.Context, id topo.LeaseID) error {
-	_, err := ask(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
+	_, err := withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
 		return s.client.Revoke(ctx, clientv3.LeaseID(id))
 	})
 	if err != nil {
@@ -390,7 +385,7 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Compact forgets all changes up to and including revision. Etcd does so by itself by its own settings; tests force it.
+// Compact discards history up to and including revision. It is meant for tests, since etcd compacts automatically.
 func (s *Store) Compact(ctx context.Context, revision int64) error {
 	if _, err := s.client.Compact(ctx, revision, clientv3.WithCompactPhysical()); err != nil {
 		return fmt.Errorf("etcd compact at %d: %w", revision, err)
@@ -411,7 +406,7 @@ func leaseError(ctx context.Context, what string, id topo.LeaseID, err error) er
 	return fmt.Errorf("etcd %s of lease %x: %w", what, int64(id), ctxError(ctx, err))
 }
 
-// ctxError prefers the caller's own reason to gRPC's wording of it.
+// ctxError wraps the context's error, if there is one, in addition to gRPC's version of it.
 func ctxError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w (%w)", ctx.Err(), err)

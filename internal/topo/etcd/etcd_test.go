@@ -21,7 +21,7 @@ func TestConfigValidate(t *testing.T) {
 		"no endpoint":      func(c *etcd.Config) { c.Endpoints = nil },
 		"empty endpoint":   func(c *etcd.Config) { c.Endpoints = []string{" "} },
 		"relative prefix":  func(c *etcd.Config) { c.Prefix = "a" },
-		"prefix with end":  func(c *etcd.Config) { c.Prefix = "/a/" },
+		"trailing slash":   func(c *etcd.Config) { c.Prefix = "/a/" },
 		"key without cert": func(c *etcd.Config) { c.KeyFile = "key.pem" },
 	} {
 		c := good

@@ -18,84 +18,76 @@ import (
 )
 
 const (
-	// patience is how long a request waits before it is doubted that its member will answer. Etcd answers in a few ms, on slow disks in some
-	// tens; and who renews the lease of a reign has 1 s for it, in which another member can be asked.
-	patience = 500 * time.Millisecond
-	// lookEvery is the pause between two looks at the members: 1,000 stores and three members make 1,000 small reads a second. A watch
-	// stands still for at most this and silence.
-	lookEvery = 3 * time.Second
-	// silence is how much later than the first member another one may answer. While a leader is elected, for a second or two, all are
-	// late alike, and nobody is silent.
-	silence = 1500 * time.Millisecond
-	// lookTime bounds a look at members of which none answers.
-	lookTime = 5 * time.Second
+	// slowRequestTimeout is how long a request waits before its member is suspected to be unresponsive. etcd responds within milliseconds, or tens of them on slow disks. A primary lease renewal has 1s, which leaves time to try another member.
+	slowRequestTimeout = 500 * time.Millisecond
+	// probeInterval is the interval between health probes. 1,000 stores and three members cause 1,000 small reads per second. A watch stalls for at most probeInterval plus maxProbeLag.
+	probeInterval = 3 * time.Second
+	// maxProbeLag is how long after the first probe response the other members have to respond. A leader election delays all members equally for a second or two, so it marks none as unresponsive.
+	maxProbeLag = 1500 * time.Millisecond
+	// probeTimeout limits a round of probes in which no member responds.
+	probeTimeout = 5 * time.Second
 )
 
-// members keeps a store away from members that answer nothing although they accept connections, as with a hung disk or a stopped process.
-// The client itself leaves only connections that break. Its pings find a stopped process after 13 s, and a hung disk never: that
-// member goes on to answer pings, and its watches stand still without an error.
+// memberMonitor steers a store away from etcd members that accept connections but do not respond, because of a hung disk or a suspended process. The etcd client fails over only when a connection breaks. Its pings detect a suspended process after 13s but never a hung disk: such a member still responds to pings while its watches stall without an error.
 //
-// Each member is asked over a connection of its own for what it can only say while it keeps up with the others. The store's connection to
-// one that is silent while another answers is closed, and made again when it answers: the client then goes on with its watches
-// at another member, each from its own revision, and repeats what may be repeated.
-type members struct {
-	log  *slog.Logger
-	each []*member
-	wake chan struct{}
-	stop context.CancelFunc
-	done chan struct{}
+// The monitor probes each member with a linearizable read on a dedicated connection. If one is unresponsive while another responds, the store's connection to it is closed and blocked until it recovers. The client then resumes each watch on another member from its last revision, and retries the requests that are safe to retry.
+type memberMonitor struct {
+	log     *slog.Logger
+	members []*member
+	wake    chan struct{}
+	stop    context.CancelFunc
+	done    chan struct{}
 
 	mu sync.Mutex
-	// conns has the store's newest connection to each address; an older one is dead, or ends by itself.
+	// conns holds the store's latest connection to each address. Older ones are closed or will close by themselves.
 	conns map[string]net.Conn
-	// silent has the addresses of members that answer nothing.
-	silent map[string]bool
+	// unresponsive is the set of addresses of unresponsive members.
+	unresponsive map[string]bool
 }
 
 // member is one endpoint.
 type member struct {
 	endpoint string
 	client   *clientv3.Client
-	// addr is what the client dials, empty before it has; members.mu guards it.
+	// addr is the address that the client dials, or empty before the first dial. memberMonitor.mu guards it.
 	addr string
 }
 
-// watchMembers begins to look after the members of a configuration, and has the store's connections made through itself. It returns nil for
-// a single endpoint: there is no other to go to.
-func watchMembers(cfg *clientv3.Config, log *slog.Logger) (*members, error) {
+// watchMembers starts monitoring the endpoints of cfg and installs the monitor's dialer in cfg. It returns nil for a single endpoint, where failover is impossible.
+func watchMembers(cfg *clientv3.Config, log *slog.Logger) (*memberMonitor, error) {
 	if len(cfg.Endpoints) < 2 {
 		return nil, nil
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	ms := &members{
-		log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}), conns: map[string]net.Conn{}, silent: map[string]bool{},
+	ms := &memberMonitor{
+		log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}), conns: map[string]net.Conn{}, unresponsive: map[string]bool{},
 	}
 	for _, endpoint := range cfg.Endpoints {
 		m := &member{endpoint: endpoint}
-		one := *cfg
-		one.Endpoints = []string{endpoint}
-		// Without a password: a refusal is an answer as well, and comes after the member has asked the others.
-		one.Username, one.Password = "", ""
-		one.DialOptions = append([]grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		memberCfg := *cfg
+		memberCfg.Endpoints = []string{endpoint}
+		// Probes need no credentials. An authentication error also proves health, because the member contacts the quorum first.
+		memberCfg.Username, memberCfg.Password = "", ""
+		memberCfg.DialOptions = append([]grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			ms.mu.Lock()
 			m.addr = addr
 			ms.mu.Unlock()
 			return dial(ctx, addr)
 		})}, cfg.DialOptions...)
 		var err error
-		if m.client, err = clientv3.New(one); err != nil {
+		if m.client, err = clientv3.New(memberCfg); err != nil {
 			close(ms.done)
 			ms.close()
 			return nil, fmt.Errorf("member %s: %w", endpoint, err)
 		}
-		ms.each = append(ms.each, m)
+		ms.members = append(ms.members, m)
 	}
 	cfg.DialOptions = append([]grpc.DialOption{grpc.WithContextDialer(ms.dial)}, cfg.DialOptions...)
 	go ms.run(ctx)
 	return ms, nil
 }
 
-// dial connects to an address as gRPC writes it.
+// dial connects to an address in gRPC's format.
 func dial(ctx context.Context, addr string) (net.Conn, error) {
 	network := "tcp"
 	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
@@ -104,10 +96,10 @@ func dial(ctx context.Context, addr string) (net.Conn, error) {
 	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
-// dial makes the store's own connections, to members that are not silent.
-func (ms *members) dial(ctx context.Context, addr string) (net.Conn, error) {
-	if ms.isSilent(addr) {
-		return nil, fmt.Errorf("etcd member %s answers nothing", addr)
+// dial opens the store's connections. It refuses to connect to unresponsive members.
+func (ms *memberMonitor) dial(ctx context.Context, addr string) (net.Conn, error) {
+	if ms.isUnresponsive(addr) {
+		return nil, fmt.Errorf("etcd member %s is unresponsive", addr)
 	}
 	conn, err := dial(ctx, addr)
 	if err != nil {
@@ -115,27 +107,27 @@ func (ms *members) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if ms.silent[addr] { // since the question above
+	if ms.unresponsive[addr] { // marked while dialing
 		conn.Close()
-		return nil, fmt.Errorf("etcd member %s answers nothing", addr)
+		return nil, fmt.Errorf("etcd member %s is unresponsive", addr)
 	}
-	ms.conns[addr] = conn // as it is: gRPC sets options of TCP on it
+	ms.conns[addr] = conn // not wrapped, because gRPC sets TCP options on it
 	return conn, nil
 }
 
-func (ms *members) isSilent(addr string) bool {
+func (ms *memberMonitor) isUnresponsive(addr string) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	return ms.silent[addr]
+	return ms.unresponsive[addr]
 }
 
-// run looks at the members every now and then, and at once when an answer is missing.
-func (ms *members) run(ctx context.Context) {
+// run probes the members periodically and whenever triggerProbe is called.
+func (ms *memberMonitor) run(ctx context.Context) {
 	defer close(ms.done)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for {
-		ms.look(ctx)
+		ms.probeAll(ctx)
 		select {
 		case <-ctx.Done():
 			return
@@ -145,124 +137,123 @@ func (ms *members) run(ctx context.Context) {
 	}
 }
 
-// look asks all members, and judges them by each other: when none answers nothing is known of any.
-func (ms *members) look(ctx context.Context) {
+// probeAll probes all members and marks those that lag behind the first response. If none responds, it marks none.
+func (ms *memberMonitor) probeAll(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	answers := make(chan *member, len(ms.each))
-	for _, m := range ms.each {
+	responses := make(chan *member, len(ms.members))
+	for _, m := range ms.members {
 		group.Go(func() {
-			if m.answers(ctx) {
-				answers <- m
+			if m.probe(ctx) {
+				responses <- m
 			}
 		})
 	}
-	heard := map[*member]bool{}
+	responded := map[*member]bool{}
 	var first time.Time
 	var late <-chan time.Time
-	for len(heard) < len(ms.each) {
+	for len(responded) < len(ms.members) {
 		select {
-		case m := <-answers:
-			heard[m] = true
-			ms.judge(m, false)
+		case m := <-responses:
+			responded[m] = true
+			ms.setUnresponsive(m, false)
 			if late == nil {
-				first, late = time.Now(), time.After(silence)
+				first, late = time.Now(), time.After(maxProbeLag)
 			}
 		case <-late:
-			if time.Since(first) > 2*silence {
-				return // this process stood still itself
+			if time.Since(first) > 2*maxProbeLag {
+				return // this process was paused
 			}
-			for _, m := range ms.each {
-				if !heard[m] {
-					ms.judge(m, true)
+			for _, m := range ms.members {
+				if !responded[m] {
+					ms.setUnresponsive(m, true)
 				}
 			}
 			return
 		case <-ctx.Done():
-			if len(heard) == 0 {
-				ms.forget()
+			if len(responded) == 0 {
+				ms.reset()
 			}
 			return
 		}
 	}
 }
 
-// answers asks a member for something that it has to ask the others for, and to have caught up with them before it tells. The key need not exist.
-func (m *member) answers(ctx context.Context) bool {
+// probe reports whether the member completes a linearizable read, which requires it to reach the quorum and catch up. The key need not exist.
+func (m *member) probe(ctx context.Context) bool {
 	_, err := m.client.Get(ctx, "pelorus", clientv3.WithCountOnly())
-	return ctx.Err() == nil && (err == nil || !unclear(err))
+	return ctx.Err() == nil && (err == nil || !isAmbiguous(err))
 }
 
-// judge notes whether a member is silent. The connection to one that has become so is closed.
-func (ms *members) judge(m *member, silent bool) {
+// setUnresponsive records a member's health. It closes the store's connection to a member that has become unresponsive.
+func (ms *memberMonitor) setUnresponsive(m *member, unresponsive bool) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if m.addr == "" || ms.silent[m.addr] == silent {
+	if m.addr == "" || ms.unresponsive[m.addr] == unresponsive {
 		return
 	}
-	ms.silent[m.addr] = silent
-	if !silent {
-		ms.log.Info("the etcd member answers again", "endpoint", m.endpoint)
+	ms.unresponsive[m.addr] = unresponsive
+	if !unresponsive {
+		ms.log.Info("etcd member is responsive again", "endpoint", m.endpoint)
 		return
 	}
-	ms.log.Warn("an etcd member answers nothing while others do; going on with those. Look at its disk and its process", "endpoint", m.endpoint)
+	ms.log.Warn("etcd member is unresponsive, using the other members; check its disk and process", "endpoint", m.endpoint)
 	if conn := ms.conns[m.addr]; conn != nil {
 		conn.Close()
 		delete(ms.conns, m.addr)
 	}
 }
 
-// forget has all members tried again.
-func (ms *members) forget() {
+// reset makes all members eligible for connections again.
+func (ms *memberMonitor) reset() {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	clear(ms.silent)
+	clear(ms.unresponsive)
 }
 
-// doubt has the members looked at now.
-func (ms *members) doubt() {
+// triggerProbe requests an immediate round of probes.
+func (ms *memberMonitor) triggerProbe() {
 	select {
 	case ms.wake <- struct{}{}:
-	default: // it is to be done already
+	default: // already requested
 	}
 }
 
-func (ms *members) close() {
+func (ms *memberMonitor) close() {
 	if ms == nil {
 		return
 	}
 	ms.stop()
 	<-ms.done
-	for _, m := range ms.each {
-		_ = m.client.Close() // its error is that it was closed
+	for _, m := range ms.members {
+		_ = m.client.Close() // the error only reports the closure
 	}
 }
 
-// ask sends a request to one member and, when it isn't answered in time, to the next: for what does no harm when it is done twice. Each
-// attempt has twice the time of the one before, so that what takes long comes to its end.
-func ask[T any](ctx context.Context, ms *members, request func(context.Context) (T, error)) (T, error) {
+// withFailover sends a request and retries it on the next member if it times out. The request must be safe to repeat. The timeout doubles with each attempt, so slow requests eventually complete.
+func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(context.Context) (T, error)) (T, error) {
 	if ms == nil {
 		return request(ctx)
 	}
-	left := false
-	for limit := patience; ; limit *= 2 {
+	retriedBroken := false
+	for limit := slowRequestTimeout; ; limit *= 2 {
 		attempt, cancel := context.WithTimeout(ctx, limit)
 		out, err := request(attempt)
-		late := attempt.Err() != nil
+		timedOut := attempt.Err() != nil
 		cancel()
-		// A member that is just being left breaks off what it was asked.
-		broken := err != nil && !late && !left && unclear(err)
-		if left = left || broken; err == nil || !late && !broken || ctx.Err() != nil {
+		// Closing the connection to an unresponsive member aborts its requests. Retry that once.
+		broken := err != nil && !timedOut && !retriedBroken && isAmbiguous(err)
+		if retriedBroken = retriedBroken || broken; err == nil || !timedOut && !broken || ctx.Err() != nil {
 			return out, err
 		}
-		ms.doubt()
+		ms.triggerProbe()
 	}
 }
 
-// unclear says whether an error leaves open what became of a request.
-func unclear(err error) bool {
+// isAmbiguous reports whether err leaves the outcome of a request unknown.
+func isAmbiguous(err error) bool {
 	var e rpctypes.EtcdError
 	if errors.As(err, &e) {
 		return e.Code() == codes.Unavailable

@@ -22,7 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// startMembers starts an etcd of several members in this process.
+// startMembers starts an in-process etcd cluster with n members.
 func startMembers(t *testing.T, n int) []*embed.Etcd {
 	t.Helper()
 	quiet := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -55,20 +55,20 @@ func startMembers(t *testing.T, n int) []*embed.Etcd {
 		select {
 		case <-e.Server.ReadyNotify():
 		case <-time.After(time.Minute):
-			t.Fatal("etcd does not become ready")
+			t.Fatal("etcd did not become ready")
 		}
 	}
 	return members
 }
 
-// hang has a member's disk hang: it can't apply what the cluster has agreed upon any more. Its process goes on, with heartbeats and pings.
-func hang(e *embed.Etcd) (heal func()) {
+// hangDisk simulates a hung disk. The member cannot apply committed entries but still responds to heartbeats and pings.
+func hangDisk(e *embed.Etcd) (resume func()) {
 	tx := e.Server.Backend().BatchTx()
 	tx.LockOutsideApply()
 	return tx.Unlock
 }
 
-// put changes a record that nobody else writes, as a writer does who may lose an answer: it then looks for its own write.
+// put updates a key that has no other writers. After a lost response it reads the key to find out whether the write was applied.
 func put(ctx context.Context, s *etcd.Store, rev int64, value string) (int64, error) {
 	for first := true; ; first = false {
 		next, err := s.Txn(ctx, []topo.Cmp{{Key: "n", Revision: rev}}, []topo.Op{{Key: "n", Value: []byte(value)}})
@@ -76,7 +76,7 @@ func put(ctx context.Context, s *etcd.Store, rev int64, value string) (int64, er
 			return next, err
 		}
 		if first && errors.Is(err, topo.ErrConflict) {
-			return 0, fmt.Errorf("the only writer is told that nothing was changed: %w", err)
+			return 0, fmt.Errorf("the only writer got a conflict: %w", err)
 		}
 		kv, readErr := s.Get(ctx, "n")
 		switch {
@@ -85,18 +85,18 @@ func put(ctx context.Context, s *etcd.Store, rev int64, value string) (int64, er
 		case string(kv.Value) == value:
 			return kv.ModRevision, nil
 		case kv.ModRevision != rev:
-			return 0, fmt.Errorf("an earlier write happened again, of %s: %w", kv.Value, err)
+			return 0, fmt.Errorf("the earlier write of %s was applied twice: %w", kv.Value, err)
 		}
 	}
 }
 
-// gate is a way to a member on which everything can stand still: it then accepts connections and passes nothing on, as a stopped process does.
-type gate struct {
-	still sync.RWMutex
+// pausableProxy is a TCP proxy that simulates a suspended process. While paused, it accepts connections but forwards nothing.
+type pausableProxy struct {
+	pause sync.RWMutex
 }
 
-// open lets connections through to target, and returns the address at which it does.
-func (g *gate) open(t *testing.T, target string) string {
+// open starts forwarding connections to target and returns the proxy's address.
+func (g *pausableProxy) open(t *testing.T, target string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -114,46 +114,45 @@ func (g *gate) open(t *testing.T, target string) string {
 				in.Close()
 				continue
 			}
-			go g.pass(in, out)
-			go g.pass(out, in)
+			go g.forward(in, out)
+			go g.forward(out, in)
 		}
 	}()
 	return ln.Addr().String()
 }
 
-func (g *gate) pass(from, to net.Conn) {
+func (g *pausableProxy) forward(from, to net.Conn) {
 	defer from.Close()
 	defer to.Close()
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := from.Read(buf)
-		g.still.RLock()
+		g.pause.RLock()
 		_, werr := to.Write(buf[:n])
-		g.still.RUnlock()
+		g.pause.RUnlock()
 		if err != nil || werr != nil {
 			return
 		}
 	}
 }
 
-// TestHungMember has each of three members hang in turn, so that the one which serves the watch is among them. Neither writes nor the watch may
-// stand still for long, and each change must be seen once.
+// TestHungMember hangs each of three members in turn, which includes the one that serves the watch. Writes and the watch must not stall for long, and each change must be delivered exactly once.
 func TestHungMember(t *testing.T) {
 	members := startMembers(t, 3)
-	var direct, gated []string
-	gates := make([]gate, len(members))
+	var direct, proxied []string
+	proxies := make([]pausableProxy, len(members))
 	for i, e := range members {
 		addr := e.Config().ListenClientUrls[0].Host
-		direct, gated = append(direct, addr), append(gated, gates[i].open(t, addr))
+		direct, proxied = append(direct, addr), append(proxied, proxies[i].open(t, addr))
 	}
-	disk := func(i int) func() { return hang(members[i]) }
-	process := func(i int) func() { gates[i].still.Lock(); return gates[i].still.Unlock }
+	disk := func(i int) func() { return hangDisk(members[i]) }
+	process := func(i int) func() { proxies[i].pause.Lock(); return proxies[i].pause.Unlock }
 	t.Run("disk", func(t *testing.T) { testHung(t, direct, false, disk) })
-	t.Run("process", func(t *testing.T) { testHung(t, gated, false, process) })
-	t.Run("disk, and nothing but a watch", func(t *testing.T) { testHung(t, direct, true, disk) })
+	t.Run("process", func(t *testing.T) { testHung(t, proxied, false, process) })
+	t.Run("disk, watch only", func(t *testing.T) { testHung(t, direct, true, disk) })
 }
 
-// openStore opens a store of its own keys for a test.
+// openStore opens a store with a key prefix unique to the test.
 func openStore(t *testing.T, endpoints []string) *etcd.Store {
 	t.Helper()
 	s, err := etcd.Open(etcd.Config{Endpoints: endpoints, Prefix: "/" + t.Name(), Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -164,14 +163,13 @@ func openStore(t *testing.T, endpoints []string) *etcd.Store {
 	return s
 }
 
-// testHung writes and watches while one member after the other hangs. If idle, others write, who don't know the member.
-func testHung(t *testing.T, endpoints []string, idle bool, hang func(member int) (heal func())) {
+// testHung writes and watches while each member hangs in turn. If idle is true, the writes use a separate store that excludes the hung member.
+func testHung(t *testing.T, endpoints []string, idle bool, hang func(member int) (resume func())) {
 	const (
 		writes = 30
 		// limit bounds the writes and their events while a member hangs.
 		limit = time.Minute
-		// fast is what at least one member's turn must keep to; it takes some 3 s. The client by itself needs 13 s to leave a stopped process.
-		// Of a hung disk it learns nothing: every third request would take 7 s, and the watch would never go on.
+		// At least one round must finish within fast; a round normally takes about 3s. The etcd client alone needs 13s to abandon a suspended process. It never detects a hung disk, so every third request would take 7s and the watch would not resume.
 		fast = 10 * time.Second
 	)
 	s := openStore(t, endpoints)
@@ -184,7 +182,7 @@ func testHung(t *testing.T, endpoints []string, idle bool, hang func(member int)
 		t.Fatal(err)
 	}
 	n, fastest := 0, limit
-	turn := func(i int) {
+	runRound := func(i int) {
 		writer := s
 		if idle {
 			writer = openStore(t, slices.Delete(slices.Clone(endpoints), i, i+1))
@@ -213,9 +211,9 @@ func testHung(t *testing.T, endpoints []string, idle bool, hang func(member int)
 		t.Logf("member %d hangs: %d writes and their events took %s", i, writes, time.Since(began))
 	}
 	for i := range endpoints {
-		turn(i)
+		runRound(i)
 	}
 	if fastest > fast {
-		t.Errorf("with a member that hangs it took %s at least, want less than %s", fastest, fast)
+		t.Errorf("the fastest round with a hung member took %s, want less than %s", fastest, fast)
 	}
 }

@@ -8,16 +8,16 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// ZapLogger makes a logger for etcd's code, which logs by zap, that hands records of at least the given level to log.
-func ZapLogger(log *slog.Logger, least slog.Level) *zap.Logger {
-	return zap.New(&slogCore{log: log, least: least})
+// ZapLogger returns a zap logger for etcd that forwards records at or above minLevel to log.
+func ZapLogger(log *slog.Logger, minLevel slog.Level) *zap.Logger {
+	return zap.New(&slogCore{log: log, minLevel: minLevel})
 }
 
 // slogCore is a zapcore.Core that writes to slog.
 type slogCore struct {
-	log   *slog.Logger
-	least slog.Level
-	with  []zapcore.Field
+	log      *slog.Logger
+	minLevel slog.Level
+	with     []zapcore.Field
 }
 
 func slogLevel(l zapcore.Level) slog.Level {
@@ -35,12 +35,12 @@ func slogLevel(l zapcore.Level) slog.Level {
 // Enabled implements zapcore.Core.
 func (c *slogCore) Enabled(l zapcore.Level) bool {
 	level := slogLevel(l)
-	return level >= c.least && c.log.Enabled(context.Background(), level)
+	return level >= c.minLevel && c.log.Enabled(context.Background(), level)
 }
 
 // With implements zapcore.Core.
 func (c *slogCore) With(fields []zapcore.Field) zapcore.Core {
-	return &slogCore{log: c.log, least: c.least, with: append(append([]zapcore.Field(nil), c.with...), fields...)}
+	return &slogCore{log: c.log, minLevel: c.minLevel, with: append(append([]zapcore.Field(nil), c.with...), fields...)}
 }
 
 // Check implements zapcore.Core.

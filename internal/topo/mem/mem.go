@@ -1,6 +1,4 @@
-// Package mem is a topology store in memory: the twin of topo/etcd for tests and simulations of one process.
-//
-// It keeps nothing on disk and talks to nobody, so it is no place for a cluster's records.
+// Package mem implements topo.Store in memory, for single-process tests and simulations. It is not durable and must not be used for a real cluster.
 package mem
 
 import (
@@ -17,16 +15,16 @@ import (
 
 const (
 	maxTxnOps = 100
-	// maxHistory bounds what watchers can be behind: older changes are compacted. 10,000 changes of a test are plenty.
+	// maxHistory is the number of revisions retained for watchers. Older ones are compacted. 10,000 is ample for tests.
 	maxHistory = 10_000
 )
 
-// Store is a topo.Store in memory. Make it with New.
+// Store is an in-memory topo.Store. Create it with New.
 type Store struct {
 	mu       sync.Mutex
 	closed   bool
 	revision int64
-	// compacted is the newest revision whose changes are gone.
+	// compacted is the latest revision whose events have been discarded.
 	compacted int64
 	keys      map[string]topo.KV
 	history   []change
@@ -50,7 +48,7 @@ type lease struct {
 
 var errClosed = errors.New("the store is closed")
 
-// New makes an empty store at revision 1, as etcd does.
+// New creates an empty store. Like etcd, it starts at revision 1.
 func New() *Store {
 	return &Store{
 		revision: 1, keys: make(map[string]topo.KV), leases: make(map[topo.LeaseID]*lease), changed: make(chan struct{}),
@@ -114,7 +112,7 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 
 func (s *Store) checkOps(cmps []topo.Cmp, ops []topo.Op) error {
 	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return fmt.Errorf("a transaction of %d comparisons and %d changes is over the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+		return fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
 	}
 	seen := make(map[string]bool, len(ops))
 	for _, op := range ops {
@@ -126,7 +124,7 @@ func (s *Store) checkOps(cmps []topo.Cmp, ops []topo.Op) error {
 	return nil
 }
 
-// apply makes the changes at one new revision; deleting what is not there changes nothing.
+// apply commits ops at a single new revision. Deleting a missing key is a no-op.
 func (s *Store) apply(ops []topo.Op) {
 	next := s.revision + 1
 	var events []topo.Event
@@ -155,7 +153,7 @@ func (s *Store) apply(ops []topo.Op) {
 	s.changed = make(chan struct{})
 }
 
-// Compact forgets the changes up to and including revision; watches that need them are lost.
+// Compact discards history up to and including revision. Watches that still need it are closed.
 func (s *Store) Compact(revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,7 +181,7 @@ func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-cha
 	return out, nil
 }
 
-// serveWatch sends every change after revision, until ctx or the store ends or the watcher fell behind compaction.
+// serveWatch sends every change after revision until ctx ends, the store is closed, or the watcher falls behind compaction.
 func (s *Store) serveWatch(ctx context.Context, prefix string, revision int64, out chan<- []topo.Event) {
 	defer close(out)
 	for {
@@ -236,11 +234,11 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 		return 0, err
 	}
 	if ttl <= 0 {
-		return 0, fmt.Errorf("lease of %s: %w", ttl, topo.ErrInvalid)
+		return 0, fmt.Errorf("lease TTL %s: %w", ttl, topo.ErrInvalid)
 	}
 	s.lastLease++
 	id := s.lastLease
-	s.leases[id] = &lease{ttl: ttl, end: time.Now().Add(ttl), timer: time.AfterFunc(ttl, func() { s.endLease(id) })}
+	s.leases[id] = &lease{ttl: ttl, end: time.Now().Add(ttl), timer: time.AfterFunc(ttl, func() { s.expireLease(id) })}
 	return id, nil
 }
 
@@ -286,12 +284,12 @@ func (s *Store) Revoke(ctx context.Context, id topo.LeaseID) error {
 	if !ok {
 		return fmt.Errorf("lease %x: %w", int64(id), topo.ErrNotFound)
 	}
-	s.endLease(id)
+	s.expireLease(id)
 	return nil
 }
 
-// endLease deletes a lease's keys at one revision.
-func (s *Store) endLease(id topo.LeaseID) {
+// expireLease deletes a lease's keys at one revision.
+func (s *Store) expireLease(id topo.LeaseID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l, ok := s.leases[id]
@@ -332,7 +330,7 @@ func (s *Store) usable(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// clone keeps the caller's bytes and the store's apart.
+// clone copies the value so that the caller and the store do not share memory.
 func clone(kv topo.KV) topo.KV {
 	kv.Value = append([]byte{}, kv.Value...)
 	return kv

@@ -19,7 +19,7 @@ func TestStore(t *testing.T) {
 	})
 }
 
-func TestClosedStoreRefuses(t *testing.T) {
+func TestClosedStoreRejectsRequests(t *testing.T) {
 	s := mem.New()
 	events, err := s.Watch(t.Context(), "", 1)
 	if err != nil {
@@ -30,6 +30,6 @@ func TestClosedStoreRefuses(t *testing.T) {
 		t.Error("a watch sent something after the store closed")
 	}
 	if _, _, err := s.List(t.Context(), ""); err == nil {
-		t.Error("a closed store listed")
+		t.Error("List succeeded on a closed store")
 	}
 }

@@ -1,19 +1,14 @@
-// Package reign has the rules by which a primary that cannot reach the topology goes on reigning, and by which others can
-// be certain that it does not any more. Both sides use the same ones, so they stand below the roles.
+// Package leadership defines when a primary that cannot reach the topology may remain primary, and when a failover can be certain that it has fenced itself. Agents and control nodes share these rules.
 //
-// A reign is proven by the lease of its shard in etcd, or by the promises of a quorum of the shard's tablets, the primary
-// itself included. A tablet that was told to stop its receiver for a term promises nothing to that term again, unless it has
-// found out in the topology that the reign goes on and nobody is at work ending it. So enough such tablets end what promises
-// can prove, for as long as that work lasts:
+// A primary confirms its leadership either by holding the shard's etcd lease or with lease grants from a quorum of the shard's tablets, itself included. A tablet whose receiver was stopped by a failover issues no more grants for that term. It resumes only after it reads from the topology that the term is still current and no failover is in progress. Stopping enough receivers therefore denies the primary a quorum for the duration of the failover.
 //
-//	tablets  quorum  what it means while etcd is away
-//	1        1       the primary reigns alone: nobody could take over from it
-//	2        2       it needs the other tablet, and fences itself when that one is gone too
-//	3        2       it needs one of the two others
-//	5        3       it needs two of the four others
+//	tablets  quorum  behavior while etcd is unreachable
+//	1        1       the primary continues alone, since no tablet could replace it
+//	2        2       the primary needs the other tablet and fences itself without it
+//	3        2       the primary needs one of the other two
+//	5        3       the primary needs two of the other four
 //
-// It has no clock and asks nobody. It cannot know of tablets that joined the shard while its primary was cut off from the
-// topology, nor of a primary whose agent is dead while its server lives: that one must be fenced at the server itself.
+// The package performs no I/O and does not read the clock. The rules do not cover tablets that joined the shard while the primary was partitioned from the topology. They also do not cover a running server whose agent is down, which must be fenced directly.
 package reign
 
 import (
@@ -22,59 +17,55 @@ import (
 )
 
 const (
-	// Lease is how long a lease lives after its last renewal, unless configured otherwise.
-	Lease = 3 * time.Second
-	// Promise is how long a tablet's promise binds it.
-	Promise = 2 * time.Second
+	// LeaseTTL is the default lifetime of the primary lease after its last renewal.
+	LeaseTTL = 3 * time.Second
+	// GrantTTL is how long a tablet's lease grant remains valid.
+	GrantTTL = 2 * time.Second
 )
 
-// Quorum is how many of a shard's tablets prove a reign, the primary included.
+// Quorum returns how many of a shard's tablets, including the primary, must confirm leadership.
 func Quorum(tablets int) int { return tablets/2 + 1 }
 
-// Revocation is a tablet's word that it does not confirm the reign that is to end, while somebody is at work ending it.
+// Revocation records that a tablet has stopped issuing lease grants to the old primary for the duration of a failover.
 type Revocation struct {
-	// At is when its answer came.
+	// At is when the tablet's response arrived.
 	At time.Time
-	// BoundFor is for how long from then an earlier promise may still count; nil if it did not say, and then the tablet does
-	// not count as one that has revoked.
-	BoundFor *time.Duration
+	// GrantRemaining is how long after At an earlier grant may remain valid. It is nil if the tablet did not report it, in which case the revocation does not count.
+	GrantRemaining *time.Duration
 }
 
-// Ending is what is known of a reign that is to end.
-type Ending struct {
+// Termination holds the evidence that a failover has collected about the end of a primary term.
+type Termination struct {
 	Primary string
-	// Tablets are all of the shard, the primary included.
+	// Tablets lists all tablets of the shard, including the primary.
 	Tablets []string
-	// LeaseGone is when nobody was seen to hold the lease of the reign; zero while that is not known. That nobody has taken it again
-	// since is for the change of the shard's record to make sure of, which ends the reign for good.
-	LeaseGone time.Time
-	// LeaseBinds is until when a lease may still be counted on that did not end by itself, but was taken away; else zero.
-	LeaseBinds time.Time
-	// Revocations are by alias.
+	// LeaseGoneAt is when the primary lease was observed to be absent, or zero if it has not been. The shard record update that ends the term must verify that the lease has not been acquired since.
+	LeaseGoneAt time.Time
+	// LeaseValidUntil is the time until which the primary may still rely on a revoked lease. It is zero if the lease expired by itself.
+	LeaseValidUntil time.Time
+	// Revocations is keyed by tablet alias.
 	Revocations map[string]Revocation
 }
 
-// Over says from when on the old primary has certainly fenced itself, provided that its agent was alive or its server
-// dead. If that is not certain, ok is false and missing lists the tablets whose revocation could still make it so; it is
-// empty if the lease is in the way.
-func (e Ending) Over() (at time.Time, missing []string, ok bool) {
-	if e.LeaseGone.IsZero() {
+// FencedAt returns the time by which the old primary is certain to have fenced itself, provided that its agent was running or its server was down. If there is no such guarantee yet, ok is false and missing lists the tablets whose revocations could provide it. missing is empty if the lease may still be held.
+func (e Termination) FencedAt() (at time.Time, missing []string, ok bool) {
+	if e.LeaseGoneAt.IsZero() {
 		return time.Time{}, nil, false
 	}
-	at = e.LeaseGone
-	if e.LeaseBinds.After(at) {
-		at = e.LeaseBinds
+	at = e.LeaseGoneAt
+	if e.LeaseValidUntil.After(at) {
+		at = e.LeaseValidUntil
 	}
 	for _, alias := range e.Tablets {
 		if alias == e.Primary {
 			continue
 		}
-		r, said := e.Revocations[alias]
-		if !said || r.BoundFor == nil {
+		r, revoked := e.Revocations[alias]
+		if !revoked || r.GrantRemaining == nil {
 			missing = append(missing, alias)
 			continue
 		}
-		if end := r.At.Add(*r.BoundFor); end.After(at) {
+		if end := r.At.Add(*r.GrantRemaining); end.After(at) {
 			at = end
 		}
 	}

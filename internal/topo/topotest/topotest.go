@@ -1,6 +1,4 @@
-// Package topotest is the test suite that every topology store must pass, the one in memory as well as the one on etcd.
-//
-// It tests the contract of topo.Store only; what the typed layer makes of it is tested in package topo.
+// Package topotest is the conformance suite for topo.Store implementations. The typed layer is tested in package topo.
 package topotest
 
 import (
@@ -18,14 +16,14 @@ import (
 // Harness is one empty store under test.
 type Harness struct {
 	Store topo.Store
-	// Compact makes the store forget all changes up to and including revision.
+	// Compact discards the store's history up to and including revision.
 	Compact func(ctx context.Context, revision int64) error
 }
 
-// patience bounds each wait for something that must happen.
-const patience = 15 * time.Second
+// waitTimeout limits each wait for an expected event.
+const waitTimeout = 15 * time.Second
 
-// Run runs the suite; open makes an empty store for one test and cleans up by t.Cleanup.
+// Run runs the suite. open must create an empty store for each test and release it with t.Cleanup.
 func Run(t *testing.T, open func(t *testing.T) Harness) {
 	tests := []struct {
 		name string
@@ -44,14 +42,14 @@ func Run(t *testing.T, open func(t *testing.T) Harness) {
 		{"WatchSeesDeletes", testWatchSeesDeletes},
 		{"WatchEndsWithContext", testWatchEndsWithContext},
 		{"WatchCompacted", testWatchCompacted},
-		{"LeaseEnds", testLeaseEnds},
+		{"LeaseExpires", testLeaseExpires},
 		{"LeaseKeptAlive", testLeaseKeptAlive},
 		{"LeaseRevoked", testLeaseRevoked},
 		{"LeaseUnknown", testLeaseUnknown},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 			defer cancel()
 			tt.test(t, ctx, open(t))
 		})
@@ -94,7 +92,7 @@ func testGetMissing(t *testing.T, ctx context.Context, h Harness) {
 	kvs, rev, err := h.Store.List(ctx, "nothing")
 	must(t, err)
 	if len(kvs) != 0 || rev <= 0 {
-		t.Fatalf("list of nothing: %v at %d", kvs, rev)
+		t.Fatalf("list of an empty prefix: %v at %d", kvs, rev)
 	}
 }
 
@@ -156,7 +154,7 @@ func testListPrefix(t *testing.T, ctx context.Context, h Harness) {
 	kvs, rev, err := h.Store.List(ctx, "p/")
 	must(t, err)
 	if rev != last {
-		t.Errorf("list is of revision %d, want %d", rev, last)
+		t.Errorf("list has revision %d, want %d", rev, last)
 	}
 	var keys []string
 	for _, kv := range kvs {
@@ -236,8 +234,8 @@ func next(t *testing.T, events <-chan []topo.Event) []topo.Event {
 			t.Fatal("the watch ended")
 		}
 		return batch
-	case <-time.After(patience):
-		t.Fatal("no event came")
+	case <-time.After(waitTimeout):
+		t.Fatal("timed out waiting for an event")
 	}
 	return nil
 }
@@ -262,7 +260,7 @@ func wantBatch(t *testing.T, events <-chan []topo.Event, want string, rev int64)
 	}
 	for _, e := range batch {
 		if e.KV.ModRevision != rev {
-			t.Fatalf("event %s is of revision %d, want %d", want, e.KV.ModRevision, rev)
+			t.Fatalf("event %s has revision %d, want %d", want, e.KV.ModRevision, rev)
 		}
 	}
 }
@@ -313,7 +311,7 @@ func testWatchEndsWithContext(t *testing.T, ctx context.Context, h Harness) {
 
 func wantEnd(t *testing.T, events <-chan []topo.Event) {
 	t.Helper()
-	timeout := time.After(patience)
+	timeout := time.After(waitTimeout)
 	for {
 		select {
 		case batch, ok := <-events:
@@ -338,14 +336,14 @@ func testWatchCompacted(t *testing.T, ctx context.Context, h Harness) {
 	} else if batch, ok := <-events; ok {
 		t.Fatalf("a watch across a compaction sent %s: changes are missing", text(batch))
 	}
-	// What is newer than the compaction can still be watched.
+	// Revisions after the compaction can still be watched.
 	events, err = h.Store.Watch(ctx, "w/", last)
 	must(t, err)
 	r := txn(t, ctx, h.Store, nil, put("w/a", "4"))
 	wantBatch(t, events, "w/a=4", r)
 }
 
-func testLeaseEnds(t *testing.T, ctx context.Context, h Harness) {
+func testLeaseExpires(t *testing.T, ctx context.Context, h Harness) {
 	id, err := h.Store.Grant(ctx, time.Second)
 	must(t, err)
 	rev := txn(t, ctx, h.Store, nil, topo.Op{Key: "l/a", Value: []byte("1"), Lease: id}, put("l/b", "stays"))
@@ -370,10 +368,10 @@ func testLeaseKeptAlive(t *testing.T, ctx context.Context, h Harness) {
 	must(t, err)
 	tick := time.NewTicker(400 * time.Millisecond)
 	defer tick.Stop()
-	for range 8 { // 3.2 s: well past the lease's own life
+	for range 8 { // 3.2s, well past the TTL
 		select {
 		case batch := <-events:
-			t.Fatalf("the key went although its lease was kept alive: %s", text(batch))
+			t.Fatalf("the key was deleted although its lease was renewed: %s", text(batch))
 		case <-tick.C:
 		}
 		ttl, err := h.Store.KeepAlive(ctx, id)
@@ -384,7 +382,7 @@ func testLeaseKeptAlive(t *testing.T, ctx context.Context, h Harness) {
 		left, granted, err := h.Store.TimeToLive(ctx, id)
 		must(t, err)
 		if granted != ttl || left < ttl-time.Second || left > ttl {
-			t.Fatalf("it lives for %s of %s just after it was renewed", left, granted)
+			t.Fatalf("%s of %s remains just after renewal", left, granted)
 		}
 	}
 }
@@ -393,7 +391,7 @@ func testLeaseRevoked(t *testing.T, ctx context.Context, h Harness) {
 	id, err := h.Store.Grant(ctx, time.Minute)
 	must(t, err)
 	txn(t, ctx, h.Store, nil, topo.Op{Key: "l/a", Value: []byte("1"), Lease: id}, topo.Op{Key: "l/b", Value: []byte("1"), Lease: id})
-	// A put without the lease takes the key out of it.
+	// A put without a lease detaches the key from its lease.
 	txn(t, ctx, h.Store, nil, put("l/b", "2"))
 	must(t, h.Store.Revoke(ctx, id))
 	_, err = h.Store.Get(ctx, "l/a")

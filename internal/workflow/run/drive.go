@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Events that an operator can find later.
+// Audit log events.
 const (
 	eventBegun  obs.EventName = "workflow_begun"
 	eventTaken  obs.EventName = "workflow_taken_over"
@@ -30,100 +30,100 @@ const (
 	eventWaits  obs.EventName = "workflow_waits_for_a_person"
 )
 
-// doneTimeout bounds finding out whether a step of no return that failed has happened.
-const doneTimeout = 5 * time.Second
+// doneCheckTimeout limits the check of whether a failed irreversible step took effect.
+const doneCheckTimeout = 5 * time.Second
 
-// errStopped ends a step's context because a person wants something else.
-var errStopped = errors.New("the workflow was paused or cancelled")
+// errStopped is the cause with which an operator's request cancels a step's context.
+var errStopped = errors.New("the workflow was paused or canceled")
 
-// driver works on one operation of one workflow while it holds the operation's locks.
+// driver runs one operation of a workflow while holding the operation's locks.
 type driver struct {
-	r    *Runner
-	op   Operation
-	at   topo.WorkflowEntry
-	held []topo.Cmp
-	// late are the locks of steps, by name.
-	late    map[string]*topo.Lock
-	token   int64
-	changes <-chan topo.WorkflowEntry
-	seam    seam
-	log     *slog.Logger
+	r        *Runner
+	op       Operation
+	entry    topo.WorkflowEntry
+	lockCmps []topo.Cmp
+	// stepLocks are the currently held Step.Locks, by name.
+	stepLocks map[string]*topo.Lock
+	token     int64
+	changes   <-chan topo.WorkflowEntry
+	failpoint failpointState
+	log       *slog.Logger
 }
 
-// drive works on a workflow until there is nothing to do, its locks are lost, or ctx ends.
+// drive runs a workflow until it has nothing to do, its locks are lost, or ctx is done.
 func (r *Runner) drive(ctx context.Context, id string) {
 	log := r.cfg.Log.With("workflow", id)
 	w, rev, err := r.cfg.Topo.Workflow(ctx, id)
-	if err == nil && workflow.Next(w).What == workflow.ToCancel {
+	if err == nil && workflow.Next(w).Type == workflow.ToCancel {
 		w, err = r.startCancel(ctx, id)
 		if err == nil {
 			w, rev, err = r.cfg.Topo.Workflow(ctx, id)
 		}
 	}
 	switch {
-	case errors.Is(err, topo.ErrNotFound), err == nil && workflow.Next(w).What == workflow.Nothing:
+	case errors.Is(err, topo.ErrNotFound), err == nil && workflow.Next(w).Type == workflow.Nothing:
 		return
 	case err == nil:
 		err = r.driveOperation(ctx, topo.WorkflowEntry{Record: w, Revision: rev}, log)
 	}
 	if errors.Is(err, workflow.ErrSuperseded) || errors.Is(err, context.DeadlineExceeded) {
-		return // another works on it, or holds one of its locks
+		return // another node owns it or holds one of its locks
 	}
 	if err != nil && ctx.Err() == nil {
-		log.LogAttrs(ctx, slog.LevelWarn, "the work on a workflow was broken off; whoever looks next goes on", obs.Err(err))
+		log.LogAttrs(ctx, slog.LevelWarn, "workflow execution was interrupted; a node will resume it at its next poll", obs.Err(err))
 	}
 }
 
-// startCancel begins the operation that takes back those that have ended, as was promised when the cancel was accepted.
+// startCancel starts the cancel operation for an accepted cancel request. That operation undoes the completed operations.
 func (r *Runner) startCancel(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	return r.journal.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
-		if workflow.Next(w).What != workflow.ToCancel {
-			return nil, fmt.Errorf("its cancel has been begun by another: %w", workflow.ErrSuperseded)
+		if workflow.Next(w).Type != workflow.ToCancel {
+			return nil, fmt.Errorf("another node has started the cancel operation: %w", workflow.ErrSuperseded)
 		}
 		return r.start(w, CancelOperation, w.GetCancelling().GetArgs(), w.GetCancelling().GetBy(), 0)
 	})
 }
 
 func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log *slog.Logger) error {
-	op, err := r.kinds.present(at.Record)
+	op, err := r.kinds.currentOperation(at.Record)
 	if err != nil {
 		return err
 	}
-	held, locks, unlock, err := r.lock(ctx, op)
+	lockCtx, locks, unlock, err := r.lock(ctx, op)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	held, cancel := context.WithCancel(held)
+	lockCtx, cancel := context.WithCancel(lockCtx)
 	defer cancel()
-	changes := r.cfg.Topo.WatchWorkflow(held, at.Record.GetId())
-	d := &driver{r: r, op: op, at: at, log: log, changes: changes, late: map[string]*topo.Lock{}}
-	defer d.unlockLate()
-	d.seam = seam{fn: r.cfg.Seam, id: at.Record.GetId()}
+	changes := r.cfg.Topo.WatchWorkflow(lockCtx, at.Record.GetId())
+	d := &driver{r: r, op: op, entry: at, log: log, changes: changes, stepLocks: map[string]*topo.Lock{}}
+	defer d.unlockSteps()
+	d.failpoint = failpointState{fn: r.cfg.Failpoint, id: at.Record.GetId()}
 	for _, l := range locks {
-		d.held = append(d.held, l.Cmp())
-		// With several locks the newest counts: it was taken after all that an earlier owner had.
+		d.lockCmps = append(d.lockCmps, l.Cmp())
+		// Use the highest token. That lock was acquired after all locks of any earlier owner.
 		d.token = max(d.token, l.Token())
 	}
-	err = d.work(held)
+	err = d.work(lockCtx)
 	cancel()
-	for range changes { // until the watch has ended
+	for range changes { // drain until the watch closes
 	}
 	return err
 }
 
-// lockLate takes the locks of a step that are not held yet, in order, and gives those back that it does not need. The context ends when any of them is lost.
-func (d *driver) lockLate(ctx context.Context, step Step) (context.Context, context.CancelFunc, error) {
-	for name, l := range d.late {
+// lockStep acquires the step's missing locks in order and releases the step locks it does not need. The returned context is canceled if any of them is lost.
+func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, context.CancelFunc, error) {
+	for name, l := range d.stepLocks {
 		if !slices.Contains(step.Locks, name) {
 			l.Unlock()
-			delete(d.late, name)
+			delete(d.stepLocks, name)
 		}
 	}
 	wait, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
 	for _, name := range slices.Sorted(slices.Values(step.Locks)) {
-		if l := d.late[name]; l != nil {
+		if l := d.stepLocks[name]; l != nil {
 			select {
 			case <-l.Done():
 				l.Unlock()
@@ -135,10 +135,10 @@ func (d *driver) lockLate(ctx context.Context, step Step) (context.Context, cont
 		if err != nil {
 			return nil, nil, err
 		}
-		d.late[name] = l
+		d.stepLocks[name] = l
 	}
 	var ends []context.CancelFunc
-	for _, l := range d.late {
+	for _, l := range d.stepLocks {
 		inner, end := l.Context(ctx)
 		ctx, ends = inner, append(ends, end)
 	}
@@ -149,13 +149,13 @@ func (d *driver) lockLate(ctx context.Context, step Step) (context.Context, cont
 	}, nil
 }
 
-func (d *driver) unlockLate() {
-	for _, l := range d.late {
+func (d *driver) unlockSteps() {
+	for _, l := range d.stepLocks {
 		l.Unlock()
 	}
 }
 
-// lock takes an operation's locks in order, so that no two wait for each other. The context ends when one of them is lost.
+// lock acquires an operation's locks in sorted order to avoid deadlocks. The returned context is canceled if any of them is lost.
 func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*topo.Lock, func(), error) {
 	ttl := op.LockTTL
 	if ttl == 0 {
@@ -163,7 +163,7 @@ func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*to
 	}
 	wait, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
-	held := ctx
+	lockCtx := ctx
 	var locks []*topo.Lock
 	var undo []func()
 	unlock := func() {
@@ -177,39 +177,39 @@ func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*to
 			unlock()
 			return nil, nil, nil, err
 		}
-		inner, done := l.Context(held)
-		held, locks, undo = inner, append(locks, l), append(undo, l.Unlock, done)
+		inner, done := l.Context(lockCtx)
+		lockCtx, locks, undo = inner, append(locks, l), append(undo, l.Unlock, done)
 	}
-	return held, locks, unlock, nil
+	return lockCtx, locks, unlock, nil
 }
 
-// work does what Next says until there is nothing more to do in this operation.
+// work takes the actions returned by workflow.Next until the operation has nothing more to do.
 func (d *driver) work(ctx context.Context) error {
-	// While the locks were waited for another operation may have begun; that one has other steps and locks.
-	number := d.at.Record.GetOperation().GetNumber()
+	// Another operation, with different steps and locks, may have started while this node waited for the locks.
+	number := d.entry.Record.GetOperation().GetNumber()
 	ev := workflow.TakeOver{Owner: d.r.cfg.Owner, Token: d.token}
-	if idle, known := d.r.seen.idle(d.at.Record, time.Now()); known {
-		ev.Idle = workflow.Idle{Written: d.at.Record.GetUpdatedAt().AsTime(), For: idle}
+	if idle, known := d.r.idleTimes.idle(d.entry.Record, time.Now()); known {
+		ev.Idle = workflow.Idle{Written: d.entry.Record.GetUpdatedAt().AsTime(), For: idle}
 	}
-	before := d.at.Record.GetOwner().GetName()
+	before := d.entry.Record.GetOwner().GetName()
 	if err := d.write(ctx, ev); err != nil {
 		if errors.Is(err, workflow.ErrSuperseded) {
-			return nil // over, paused, or another's by now
+			return nil // finished, paused or taken over in the meantime
 		}
 		return err
 	}
 	if before != "" {
-		obs.Event(ctx, d.log, eventTaken, slog.String("from", before), slog.String("state", workflow.StateWord(d.at.Record.GetState())))
+		obs.Event(ctx, d.log, eventTaken, slog.String("from", before), slog.String("state", workflow.StateName(d.entry.Record.GetState())))
 	}
 	for ctx.Err() == nil {
-		next := workflow.Next(d.at.Record)
-		if d.at.Record.GetOperation().GetNumber() != number || next.What != workflow.ToBegin && next.What != workflow.ToPerform {
-			d.rests(ctx)
+		next := workflow.Next(d.entry.Record)
+		if d.entry.Record.GetOperation().GetNumber() != number || next.Type != workflow.ToBegin && next.Type != workflow.ToPerform {
+			d.reportStopped(ctx)
 			return nil
 		}
 		var err error
-		if next.What == workflow.ToBegin {
-			err = d.begin(ctx, min(time.Until(next.At), next.Pause))
+		if next.Type == workflow.ToBegin {
+			err = d.begin(ctx, min(time.Until(next.At), next.MaxDelay))
 		} else {
 			err = d.perform(ctx, next.Run)
 		}
@@ -223,23 +223,23 @@ func (d *driver) work(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// refresh reads the record again after a person has changed it, and makes sure that it is still this owner's.
+// refresh reloads the record after an operator has changed it and checks that this node still owns it.
 func (d *driver) refresh(ctx context.Context) error {
-	w, rev, err := d.r.cfg.Topo.Workflow(ctx, d.at.Record.GetId())
+	w, rev, err := d.r.cfg.Topo.Workflow(ctx, d.entry.Record.GetId())
 	if errors.Is(err, topo.ErrNotFound) {
-		w, err = d.r.journal.ended(ctx, d.at.Record)
+		w, err = d.r.journal.finalRecord(ctx, d.entry.Record)
 	}
 	if err != nil {
 		return err
 	}
 	if w.GetOwner().GetToken() != d.token {
-		return errLost
+		return errLocksLost
 	}
-	d.at = topo.WorkflowEntry{Record: w, Revision: rev}
+	d.entry = topo.WorkflowEntry{Record: w, Revision: rev}
 	return nil
 }
 
-// begin waits until the next step may be begun, or something else is wanted, and records its beginning.
+// begin waits until the next step is due and records it as begun. It returns early if the record changes.
 func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 	timer := time.NewTimer(max(0, wait))
 	defer timer.Stop()
@@ -252,44 +252,44 @@ func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 		case e, ok := <-d.changes:
 			if !ok {
 				d.changes = nil
-			} else if d.newer(e) {
+			} else if d.acceptIfNewer(e) {
 				return nil
 			}
 		}
 	}
 }
 
-// newer takes a record that somebody else has written.
-func (d *driver) newer(e topo.WorkflowEntry) bool {
-	if e.Record == nil || e.Revision <= d.at.Revision {
+// acceptIfNewer adopts e if it is newer than the driver's record, and reports whether it did.
+func (d *driver) acceptIfNewer(e topo.WorkflowEntry) bool {
+	if e.Record == nil || e.Revision <= d.entry.Revision {
 		return false
 	}
-	d.at = e
+	d.entry = e
 	return true
 }
 
-// perform lets a step's code run and records what came of it.
+// perform runs a step and records its outcome.
 func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	step := d.op.Steps[run.Step]
-	work := newWork(d.at.Record)
-	work.fence = d.held
+	work := newWork(d.entry.Record)
+	work.fence = d.lockCmps
 	work.point = func(name string) error {
-		return d.seam.at(Point{At: Inside, Name: name, Step: step.Name, Back: run.Back})
+		return d.failpoint.hit(Point{At: Inside, Name: name, Step: step.Name, Back: run.Rollback})
 	}
-	at := d.at // the driver's own may change while the step saves; a write finds the newest record by itself
+	at := d.entry // d.entry may change concurrently; write retries on conflict
 	work.save = func(ctx context.Context, facts workflow.Facts) error {
 		_, err := d.r.journal.write(ctx, at, func(*workflowv1.Workflow) (workflow.Event, error) {
 			return workflow.Checkpoint{Run: run, Facts: facts}, nil
-		}, d.held...)
+		}, d.lockCmps...)
 		return err
 	}
-	if err := d.seam.at(Point{At: BeforeDo, Step: step.Name, Back: run.Back}); err != nil {
+	if err := d.failpoint.hit(Point{At: BeforeDo, Step: step.Name, Back: run.Rollback}); err != nil {
 		return err
 	}
-	bounded, cancel := d.bound(ctx, step, run)
+	stepCtx, cancel := d.stepContext(ctx, step, run)
 	defer cancel()
 	began := time.Now()
-	locked, release, err := d.lockLate(bounded, step)
+	locked, release, err := d.lockStep(stepCtx, step)
 	if err != nil && ctx.Err() == nil {
 		return d.write(ctx, workflow.Outcome{Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL, Took: time.Since(began)})
 	}
@@ -303,39 +303,39 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	go func() { result <- d.attempt(stoppable, ctx, step, run, work) }()
 	out := d.await(result, run, stop)
 	out.Took = time.Since(began)
-	work.learnt(&out)
-	if err := d.seam.at(Point{At: AfterDo, Step: step.Name, Back: run.Back}); err != nil {
+	work.fillOutcome(&out)
+	if err := d.failpoint.hit(Point{At: AfterDo, Step: step.Name, Back: run.Rollback}); err != nil {
 		return err
 	}
 	if out.Err != "" && ctx.Err() != nil {
-		return context.Cause(ctx) // the failure is that of the locks or of this node, not of the step
+		return context.Cause(ctx) // lost locks or shutdown, not a step failure
 	}
-	d.told(ctx, step, out)
+	d.logOutcome(ctx, step, out)
 	if out.Err != "" && context.Cause(stoppable) == errStopped {
 		if len(out.Facts) == 0 {
 			return nil
 		}
 		return d.write(ctx, workflow.Checkpoint{Run: run, Facts: out.Facts})
 	}
-	if both, err := d.together(ctx, run, out); both || err != nil {
+	if both, err := d.combineWithNext(ctx, run, out); both || err != nil {
 		return err
 	}
 	return d.write(ctx, out)
 }
 
-// bound gives a step its time: its own, and what is left of the operation's while that can still be taken back.
-func (d *driver) bound(ctx context.Context, step Step, run workflow.Run) (context.Context, context.CancelFunc) {
-	var ends []time.Time
+// stepContext applies the step's timeout and, while a rollback is still possible, the operation's deadline.
+func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (context.Context, context.CancelFunc) {
+	var deadlines []time.Time
 	if step.Timeout > 0 {
-		ends = append(ends, time.Now().Add(step.Timeout))
+		deadlines = append(deadlines, time.Now().Add(step.Timeout))
 	}
-	op := d.at.Record.GetOperation()
-	if _, _, past := workflow.PastReturn(d.at.Record); !past && !run.Back && op.GetGiveUpAt() != nil {
-		ends = append(ends, op.GetGiveUpAt().AsTime())
+	op := d.entry.Record.GetOperation()
+	if _, _, past := workflow.PastPointOfNoReturn(d.entry.Record); !past && !run.Rollback && op.GetGiveUpAt() != nil {
+		deadlines = append(deadlines, op.GetGiveUpAt().AsTime())
 	}
-	cancels := make([]context.CancelFunc, len(ends))
-	for i, end := range ends {
-		ctx, cancels[i] = context.WithDeadline(ctx, end)
+	cancels := make([]context.CancelFunc, len(deadlines))
+	for i, deadline := range deadlines {
+		ctx, cancels[i] = context.WithDeadline(ctx, deadline)
 	}
 	return ctx, func() {
 		for _, cancel := range cancels {
@@ -344,7 +344,7 @@ func (d *driver) bound(ctx context.Context, step Step, run workflow.Run) (contex
 	}
 }
 
-// await waits for a step's outcome. When the record comes to want something else the step is told to stop.
+// await waits for a step's outcome. It cancels the step if the record changes so that this attempt is no longer current.
 func (d *driver) await(result <-chan workflow.Outcome, run workflow.Run, stop context.CancelCauseFunc) workflow.Outcome {
 	for {
 		select {
@@ -353,8 +353,8 @@ func (d *driver) await(result <-chan workflow.Outcome, run workflow.Run, stop co
 		case e, ok := <-d.changes:
 			if !ok {
 				d.changes = nil
-			} else if d.newer(e) {
-				if next := workflow.Next(e.Record); next.What != workflow.ToPerform || next.Run != run {
+			} else if d.acceptIfNewer(e) {
+				if next := workflow.Next(e.Record); next.Type != workflow.ToPerform || next.Run != run {
 					stop(errStopped)
 				}
 			}
@@ -362,7 +362,7 @@ func (d *driver) await(result <-chan workflow.Outcome, run workflow.Run, stop co
 	}
 }
 
-// attempt calls a step's code. A panic is an error that never heals: the next node would fall over it too.
+// attempt runs a step's code. A panic becomes a permanent error, because it would recur on the next node.
 func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Run, work *Work) (out workflow.Outcome) {
 	out.Run = run
 	err := d.call(ctx, step, run, work)
@@ -370,10 +370,10 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 		return out
 	}
 	out.Err, out.Class = err.Error(), classOf(err)
-	if !run.Back && step.NoReturn != "" && locked.Err() == nil {
-		look, cancel := context.WithTimeout(locked, doneTimeout)
+	if !run.Rollback && step.NoReturn != "" && locked.Err() == nil {
+		checkCtx, cancel := context.WithTimeout(locked, doneCheckTimeout)
 		defer cancel()
-		out.Happened = d.done(look, step, work)
+		out.Happened = d.checkDone(checkCtx, step, work)
 	}
 	return out
 }
@@ -382,66 +382,66 @@ func (d *driver) call(ctx context.Context, step Step, run workflow.Run, work *Wo
 	defer func() {
 		if p := recover(); p != nil {
 			err = panicError(p)
-			d.log.Error("a workflow's step panicked", "step", step.Name, "panic", p, "stack", string(debug.Stack()))
+			d.log.Error("workflow step panicked", "step", step.Name, "panic", p, "stack", string(debug.Stack()))
 		}
 	}()
 	switch {
-	case run.Back && step.Undo == nil:
+	case run.Rollback && step.Undo == nil:
 		return nil
-	case run.Back:
+	case run.Rollback:
 		return step.Undo(ctx, work)
-	case run.Attempt > 1 && d.done(ctx, step, work).IsTrue():
+	case run.Attempt > 1 && d.checkDone(ctx, step, work).IsTrue():
 		return nil
 	}
 	return step.Do(ctx, work)
 }
 
-// done asks the world whether a step has been done.
-func (d *driver) done(ctx context.Context, step Step, work *Work) (is fact.Truth) {
+// checkDone calls Step.Done to find out whether the step has taken effect.
+func (d *driver) checkDone(ctx context.Context, step Step, work *Work) (is fact.Truth) {
 	if step.Done == nil {
 		return fact.Unknown
 	}
 	defer func() {
 		if p := recover(); p != nil {
 			is = fact.Unknown
-			d.log.Error("the check of a workflow's step panicked", "step", step.Name, "panic", p, "stack", string(debug.Stack()))
+			d.log.Error("completion check of a workflow step panicked", "step", step.Name, "panic", p, "stack", string(debug.Stack()))
 		}
 	}()
 	return step.Done(ctx, work)
 }
 
 func panicError(p any) error {
-	return NeverHeals(fmt.Errorf("a fault of Pelorus: %v: %w", p, errcode.New(errcode.InternalFault, "a step panicked")))
+	return Permanent(fmt.Errorf("bug in Pelorus: %v: %w", p, errcode.New(errcode.InternalFault, "a step panicked")))
 }
 
-// write records an event, and dies before or after it if a test wants that.
+// write records an event, with a failpoint before and after the write.
 func (d *driver) write(ctx context.Context, ev workflow.Event) error {
-	op := d.at.Record.GetOperation()
+	op := d.entry.Record.GetOperation()
 	point := Point{At: BeforeWrite, Back: op.GetBack(), Name: fmt.Sprintf("%T", ev)}
-	if next := workflow.Next(d.at.Record); next.What == workflow.ToPerform {
+	if next := workflow.Next(d.entry.Record); next.Type == workflow.ToPerform {
 		point.Step = d.op.Steps[next.Run.Step].Name
 	}
-	if err := d.seam.at(point); err != nil {
+	if err := d.failpoint.hit(point); err != nil {
 		return err
 	}
-	at, err := d.r.journal.write(ctx, d.at, func(*workflowv1.Workflow) (workflow.Event, error) { return ev, nil }, d.held...)
+	at, err := d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return ev, nil }, d.lockCmps...)
 	var refused *errcode.Error
 	if out, ok := ev.(workflow.Outcome); ok && errors.As(err, &refused) && refused.Code() == errcode.WorkflowInvalid {
-		// What the step leaves does not fit into the record. That it failed does.
+		// The step's facts and results do not fit into the record. Record a failure without them.
 		out.Err, out.Class, out.Facts, out.Parts = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS, nil, nil
-		at, err = d.r.journal.write(ctx, d.at, func(*workflowv1.Workflow) (workflow.Event, error) { return out, nil }, d.held...)
+		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return out, nil }, d.lockCmps...)
 	}
 	if err != nil {
 		return err
 	}
-	d.at = at
+	d.entry = at
 	point.At = AfterWrite
-	return d.seam.at(point)
+	return d.failpoint.hit(point)
 }
 
-// told writes a step's outcome to the log.
-func (d *driver) told(ctx context.Context, step Step, out workflow.Outcome) {
-	attrs := []slog.Attr{slog.String("step", step.Name), slog.Bool("back", out.Run.Back), slog.Int("attempt", int(out.Run.Attempt)), slog.Duration("took", out.Took)}
+// logOutcome logs the outcome of a step.
+func (d *driver) logOutcome(ctx context.Context, step Step, out workflow.Outcome) {
+	attrs := []slog.Attr{slog.String("step", step.Name), slog.Bool("back", out.Run.Rollback), slog.Int("attempt", int(out.Run.Attempt)), slog.Duration("took", out.Took)}
 	if out.Err == "" {
 		obs.Event(ctx, d.log, eventStep, attrs...)
 		return
@@ -449,9 +449,9 @@ func (d *driver) told(ctx context.Context, step Step, out workflow.Outcome) {
 	obs.Warn(ctx, d.log, eventStep, append(attrs, slog.String("error", out.Err))...)
 }
 
-// rests says, in the log and to whoever wants to know, why nothing more is done here.
-func (d *driver) rests(ctx context.Context) {
-	w := d.at.Record
+// reportStopped logs why the driver has stopped and calls Config.OnStopped.
+func (d *driver) reportStopped(ctx context.Context) {
+	w := d.entry.Record
 	attrs := []slog.Attr{slog.String("kind", w.GetKind()), slog.String("operation", w.GetOperation().GetName())}
 	switch w.GetState() {
 	case workflowv1.State_STATE_PAUSED:
@@ -459,13 +459,13 @@ func (d *driver) rests(ctx context.Context) {
 	case workflowv1.State_STATE_WAITING:
 		obs.Warn(ctx, d.log, eventWaits, append(attrs, slog.String("for", w.GetWaitingFor()))...)
 	default:
-		obs.Event(ctx, d.log, eventEnded, append(attrs, slog.String("state", workflow.StateWord(w.GetState())),
+		obs.Event(ctx, d.log, eventEnded, append(attrs, slog.String("state", workflow.StateName(w.GetState())),
 			slog.String("stage", w.GetStage()), slog.String("error", w.GetOperation().GetError()))...)
 	}
-	if d.r.cfg.Rested != nil {
-		d.r.cfg.Rested(ctx, proto.Clone(w).(*workflowv1.Workflow))
+	if d.r.cfg.OnStopped != nil {
+		d.r.cfg.OnStopped(ctx, proto.Clone(w).(*workflowv1.Workflow))
 	}
-	if workflow.Next(w).What != workflow.Nothing {
-		d.r.spawn(w) // the next operation has locks of its own
+	if workflow.Next(w).Type != workflow.Nothing {
+		d.r.spawn(w) // the next operation takes its own locks
 	}
 }

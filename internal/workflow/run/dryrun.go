@@ -10,8 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// DryRun walks the steps of a workflow that is not begun, through the same code, and returns them with what they would do to which
-// target. Nothing is recorded and no lock is taken. At the first step that refuses it ends, with that step's error.
+// DryRun runs the steps of a new workflow in dry-run mode and returns what each would do to which target. It records nothing and takes no locks. It stops at the first step that fails and returns that error.
 func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, error) {
 	now := time.Now()
 	p, op, err := r.plan(req, now)
@@ -25,7 +24,7 @@ func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, e
 	return dryRun(ctx, w, op)
 }
 
-// DryOperate is DryRun for the next operation of a workflow that rests.
+// DryOperate is like DryRun for the next operation of an idle workflow.
 func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Message) ([]*workflowv1.Step, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -42,7 +41,7 @@ func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Mes
 	if w, err = workflow.Apply(w, ev, time.Now()); err != nil {
 		return nil, err
 	}
-	op, err := r.kinds.present(w)
+	op, err := r.kinds.currentOperation(w)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +55,7 @@ func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workf
 		work.dry = true
 		err := dryStep(ctx, step, work)
 		var out workflow.Outcome
-		work.learnt(&out)
+		work.fillOutcome(&out)
 		steps[i].Parts = out.Parts
 		if err != nil {
 			steps[i].LastError = proto.String(err.Error())

@@ -16,20 +16,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Limits of what is kept of workflows that are over. A record of a recovery takes some 5 KB, so the usual thousand take 5 MB.
+// Retention limits for finished workflows. A recovery record takes about 5 KB, so a thousand take about 5 MB.
 const (
 	KeepFinished      = 1000
 	KeepFinishedFor   = 30 * 24 * time.Hour
 	KeepFinishedBytes = 32 << 20
-	// SameDecline is how long after something was declined the same is not recorded anew but counted.
-	SameDecline = time.Hour
+	// DeclineMergeWindow is the period in which a repeated decline updates the previous record instead of creating a new one.
+	DeclineMergeWindow = time.Hour
 )
 
-// unclearPause is the pause before a write is looked for whose answer was lost.
-const unclearPause = 100 * time.Millisecond
+// topoRetryDelay is the delay before checking a write whose response was lost.
+const topoRetryDelay = 100 * time.Millisecond
 
-// errLost says that the locks, and with them the right to write, belong to somebody else.
-var errLost = errors.New("the operation's locks were lost")
+// errLocksLost indicates that this node has lost the operation's locks and may no longer write.
+var errLocksLost = errors.New("the operation's locks were lost")
 
 // Journal reads and writes the records of workflows. It is safe for concurrent use and has no state of its own.
 type Journal struct {
@@ -37,16 +37,16 @@ type Journal struct {
 	log  *slog.Logger
 }
 
-// NewJournal makes a journal on a topology.
+// NewJournal creates a journal stored in the topology.
 func NewJournal(t *topo.Topo, log *slog.Logger) *Journal { return &Journal{topo: t, log: log} }
 
-// Get returns the open workflow of an id, or else the one of that id which ended last.
+// Get returns the open workflow with the given ID or, if there is none, the most recently finished one.
 func (j *Journal) Get(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	e, err := j.Entry(ctx, id)
 	return e.Record, err
 }
 
-// Entry is Get with the record's revision.
+// Entry is like Get but also returns the record's revision.
 func (j *Journal) Entry(ctx context.Context, id string) (topo.WorkflowEntry, error) {
 	if err := topo.ValidateWorkflowID(id); err != nil {
 		return topo.WorkflowEntry{}, err
@@ -65,15 +65,15 @@ func (j *Journal) Entry(ctx context.Context, id string) (topo.WorkflowEntry, err
 	return ended[len(ended)-1], nil
 }
 
-// Filter says which workflows to list.
+// Filter selects the workflows to list.
 type Filter struct {
-	// Keyspace and Kind are empty for all.
+	// Keyspace and Kind match all workflows if they are empty.
 	Keyspace, Kind string
-	// Finished adds those that are over.
+	// Finished includes finished workflows.
 	Finished bool
 }
 
-// List returns workflows, those that began last first.
+// List returns the matching workflows, newest first.
 func (j *Journal) List(ctx context.Context, f Filter) ([]*workflowv1.Workflow, error) {
 	entries, err := j.Entries(ctx, f)
 	if err != nil {
@@ -86,7 +86,7 @@ func (j *Journal) List(ctx context.Context, f Filter) ([]*workflowv1.Workflow, e
 	return out, nil
 }
 
-// Entries is List with the records' revisions.
+// Entries is like List but also returns the revisions.
 func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, error) {
 	entries, err := j.topo.OpenWorkflows(ctx, f.Keyspace)
 	if err != nil {
@@ -104,18 +104,18 @@ func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, 
 	return entries, nil
 }
 
-// create puts the record of a new workflow. When an answer of the topology is lost it asks again, and finds its own record.
+// create stores a new workflow. If the response is lost, it retries and recognizes its own record.
 func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
-	for unclear := false; ; unclear = true {
+	for ambiguous := false; ; ambiguous = true {
 		_, err := j.topo.CreateWorkflow(ctx, w)
 		var claimed *topo.ClaimedError
 		switch {
 		case err == nil || errors.Is(err, topo.ErrInvalid):
 			return err
 		case errors.As(err, &claimed):
-			return errcode.Wrap(errcode.WorkflowClaimed, err, claimed.Claim, claimed.Holder)
+			return errcode.Wrap(errcode.WorkflowConflict, err, claimed.Claim, claimed.Holder)
 		case errors.Is(err, topo.ErrConflict):
-			if now, readErr := j.Get(ctx, w.GetId()); unclear && readErr == nil && now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
+			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil && now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
 				return nil
 			}
 			if errors.Is(err, topo.ErrExists) {
@@ -125,14 +125,13 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("it is not known whether workflow %s was begun: %w (%w)", w.GetId(), context.Cause(ctx), err)
-		case <-time.After(unclearPause):
+			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)", w.GetId(), context.Cause(ctx), err)
+		case <-time.After(topoRetryDelay):
 		}
 	}
 }
 
-// Decline records that something was considered and not done, so many times since that was last recorded; the plan's evidence says why. What
-// was last declined under this id less than SameDecline ago is the same matter: its record is brought up to date.
+// Decline records that a workflow was considered but not started. times is the number of declines since the last call, and the plan's evidence gives the reason. If the same ID was declined within DeclineMergeWindow, that record is updated.
 func (j *Journal) Decline(ctx context.Context, p workflow.Plan, times uint32) error {
 	now := time.Now()
 	w, err := workflow.Declined(p, times, now)
@@ -145,16 +144,15 @@ func (j *Journal) Decline(ctx context.Context, p workflow.Plan, times uint32) er
 	}
 	if n := len(entries); n > 0 {
 		last := entries[n-1]
-		if again, ok := workflow.DeclinedAgain(last.Record, w); ok && now.Sub(last.Record.GetUpdatedAt().AsTime()) < SameDecline {
-			return j.topo.PutFinishedWorkflow(ctx, again, last.Revision)
+		if merged, ok := workflow.MergeDeclined(last.Record, w); ok && now.Sub(last.Record.GetUpdatedAt().AsTime()) < DeclineMergeWindow {
+			return j.topo.PutFinishedWorkflow(ctx, merged, last.Revision)
 		}
 	}
 	return j.topo.AddFinishedWorkflow(ctx, w)
 }
 
-// Follow calls see with a workflow's record as it stands and after changes, until see returns true, the workflow is over, or ctx
-// ends. It returns the last record that it saw. Changes that come fast are merged. That the topology is away only delays it.
-func (j *Journal) Follow(ctx context.Context, id string, see func(*workflowv1.Workflow) bool) (*workflowv1.Workflow, error) {
+// Follow calls visit with a workflow's current record and again after each change, until visit returns true, the workflow is final, or ctx is done. It returns the last record seen. Rapid changes are coalesced. An etcd outage only delays the calls.
+func (j *Journal) Follow(ctx context.Context, id string, visit func(*workflowv1.Workflow) bool) (*workflowv1.Workflow, error) {
 	first, err := j.Get(ctx, id)
 	if err != nil {
 		return nil, err
@@ -165,20 +163,20 @@ func (j *Journal) Follow(ctx context.Context, id string, see func(*workflowv1.Wo
 	for e := range j.topo.WatchWorkflow(watch, id) {
 		w := e.Record
 		if w == nil || !w.GetCreatedAt().AsTime().Equal(first.GetCreatedAt().AsTime()) {
-			// It is over; of that id there may even be a new one.
-			if w, err = j.ended(ctx, first); err != nil {
+			// The workflow has finished, and a new one may already use its ID.
+			if w, err = j.finalRecord(ctx, first); err != nil {
 				return last, err
 			}
 		}
-		if last = w; see(w) || workflow.Final(w.GetState()) {
+		if last = w; visit(w) || workflow.Final(w.GetState()) {
 			return w, nil
 		}
 	}
-	return last, fmt.Errorf("workflow %s goes on without being waited for: %w", id, context.Cause(ctx))
+	return last, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, context.Cause(ctx))
 }
 
-// ended finds the final record of a workflow that was open. While the topology is away it goes on asking.
-func (j *Journal) ended(ctx context.Context, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+// finalRecord returns the final record of a formerly open workflow. It retries while etcd is unavailable.
+func (j *Journal) finalRecord(ctx context.Context, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	for {
 		entries, err := j.topo.FinishedWorkflow(ctx, w.GetId())
 		for _, e := range entries {
@@ -187,17 +185,17 @@ func (j *Journal) ended(ctx context.Context, w *workflowv1.Workflow) (*workflowv
 			}
 		}
 		if err == nil {
-			return nil, fmt.Errorf("workflow %s is over, and its record is kept no longer: %w", w.GetId(), topo.ErrNotFound)
+			return nil, fmt.Errorf("workflow %s has finished and its record has been pruned: %w", w.GetId(), topo.ErrNotFound)
 		}
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("%w (%w)", context.Cause(ctx), err)
-		case <-time.After(unclearPause):
+		case <-time.After(topoRetryDelay):
 		}
 	}
 }
 
-// change applies a person's event to the record as it stands.
+// change applies an operator's event to the current record.
 func (j *Journal) change(ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error)) (*workflowv1.Workflow, error) {
 	if err := topo.ValidateWorkflowID(id); err != nil {
 		return nil, err
@@ -205,7 +203,7 @@ func (j *Journal) change(ctx context.Context, id string, event func(*workflowv1.
 	w, rev, err := j.topo.Workflow(ctx, id)
 	if errors.Is(err, topo.ErrNotFound) {
 		if w, err = j.Get(ctx, id); err == nil {
-			return w, errcode.New(errcode.WorkflowRefused, id, workflow.StateWord(w.GetState()), "it is over")
+			return w, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "it has already finished")
 		}
 	}
 	if err != nil {
@@ -215,10 +213,8 @@ func (j *Journal) change(ctx context.Context, id string, event func(*workflowv1.
 	return e.Record, err
 }
 
-// write applies an event and puts the record that follows. It is repeated on the record as it then stands when another writer
-// was faster, and when an answer of the topology was lost: the comparison makes sure that it counts once. errLost if one of the
-// further comparisons no longer holds.
-func (j *Journal) write(ctx context.Context, at topo.WorkflowEntry, event func(*workflowv1.Workflow) (workflow.Event, error), held ...topo.Cmp) (topo.WorkflowEntry, error) {
+// write applies an event and stores the result with a compare-and-swap. After a conflict or a lost response it retries on the current record; the revision check ensures that the event is applied only once. It returns errLocksLost if one of lockCmps fails.
+func (j *Journal) write(ctx context.Context, at topo.WorkflowEntry, event func(*workflowv1.Workflow) (workflow.Event, error), lockCmps ...topo.Cmp) (topo.WorkflowEntry, error) {
 	for {
 		ev, err := event(at.Record)
 		if err != nil {
@@ -232,45 +228,45 @@ func (j *Journal) write(ctx context.Context, at topo.WorkflowEntry, event func(*
 		if workflow.Final(next.GetState()) {
 			put = j.topo.FinishWorkflow
 		}
-		rev, err := put(ctx, next, at.Revision, held...)
+		rev, err := put(ctx, next, at.Revision, lockCmps...)
 		if err == nil {
 			return topo.WorkflowEntry{Record: next, Revision: rev}, nil
 		}
 		if errors.Is(err, topo.ErrInvalid) {
 			return at, err
 		}
-		var ours bool
-		if at, ours, err = j.afterFailure(ctx, at, next, err); ours || err != nil {
+		var committed bool
+		if at, committed, err = j.resolveFailedWrite(ctx, at, next, err); committed || err != nil {
 			return at, err
 		}
 	}
 }
 
-// afterFailure finds out what a write came to that did not succeed: the record as it stands, and whether the write was ours after all.
-func (j *Journal) afterFailure(ctx context.Context, at topo.WorkflowEntry, wanted *workflowv1.Workflow, failure error) (topo.WorkflowEntry, bool, error) {
-	unclear := !errors.Is(failure, topo.ErrConflict)
-	if unclear && ctx.Err() == nil {
-		j.log.Warn("a workflow's record was perhaps not written; it is tried again", "workflow", at.Record.GetId(), "error", failure)
+// resolveFailedWrite reloads the record after a failed write and reports whether the write was committed anyway.
+func (j *Journal) resolveFailedWrite(ctx context.Context, at topo.WorkflowEntry, wanted *workflowv1.Workflow, failure error) (topo.WorkflowEntry, bool, error) {
+	ambiguous := !errors.Is(failure, topo.ErrConflict)
+	if ambiguous && ctx.Err() == nil {
+		j.log.Warn("workflow record write has an unknown result; retrying", "workflow", at.Record.GetId(), "error", failure)
 	}
 	for {
-		if unclear {
+		if ambiguous {
 			select {
 			case <-ctx.Done():
 				return at, false, fmt.Errorf("%w (%w)", context.Cause(ctx), failure)
-			case <-time.After(unclearPause):
+			case <-time.After(topoRetryDelay):
 			}
 		}
 		w, rev, err := j.topo.Workflow(ctx, at.Record.GetId())
 		if errors.Is(err, topo.ErrNotFound) {
-			if w, err = j.ended(ctx, at.Record); err == nil && proto.Equal(w, wanted) {
+			if w, err = j.finalRecord(ctx, at.Record); err == nil && proto.Equal(w, wanted) {
 				return topo.WorkflowEntry{Record: w}, true, nil
 			}
 			if err == nil {
-				return topo.WorkflowEntry{Record: w}, false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "it is over")
+				return topo.WorkflowEntry{Record: w}, false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "it has already finished")
 			}
 		}
 		if err != nil {
-			failure, unclear = err, true
+			failure, ambiguous = err, true
 			continue
 		}
 		now := topo.WorkflowEntry{Record: w, Revision: rev}
@@ -278,13 +274,13 @@ func (j *Journal) afterFailure(ctx context.Context, at topo.WorkflowEntry, wante
 		case rev != at.Revision && proto.Equal(w, wanted):
 			return now, true, nil
 		case rev == at.Revision && errors.Is(failure, topo.ErrConflict):
-			return now, false, errLost // the record is as it was, so it was another comparison
+			return now, false, errLocksLost // the record is unchanged, so a lock comparison failed
 		}
 		return now, false, nil
 	}
 }
 
-// Prune forgets what ended long ago, and the oldest of what is too much.
+// Prune deletes the oldest finished workflows that exceed the retention limits.
 func (j *Journal) Prune(ctx context.Context) error {
 	ended, err := j.topo.FinishedWorkflows(ctx, "")
 	if err != nil {
@@ -304,6 +300,6 @@ func (j *Journal) Prune(ctx context.Context) error {
 	if keep == len(ended) {
 		return nil
 	}
-	j.log.Info("old workflows are forgotten", "forgotten", len(ended)-keep, "kept", keep)
-	return j.topo.ForgetWorkflows(ctx, ended[keep:])
+	j.log.Info("pruning old workflows", "forgotten", len(ended)-keep, "kept", keep)
+	return j.topo.DeleteFinishedWorkflows(ctx, ended[keep:])
 }

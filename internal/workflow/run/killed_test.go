@@ -17,18 +17,17 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// childEndpoint makes the test binary a control node that begins a workflow and hangs in its second step.
+// childEndpoint is the environment variable that makes the test binary act as a control node. The node starts a workflow and hangs in its second step.
 const childEndpoint = "PELORUS_TEST_ETCD"
 
 const (
-	// killedTTL is the life of the locks of a node that is killed.
+	// killedTTL is the lock TTL of the killed node.
 	killedTTL = 2 * time.Second
-	// takeOverWithin bounds the time from a node's death to the next beginning of its step: the lock's life, at the end of which etcd
-	// looks twice in a second; the rest is for a busy machine.
-	takeOverWithin = killedTTL + 500*time.Millisecond + 6*time.Second
+	// maxTakeOverTime limits the time from the kill to the restart of the step. It is the lock TTL, plus etcd's 500ms lease expiry interval, plus slack for a busy machine.
+	maxTakeOverTime = killedTTL + 500*time.Millisecond + 6*time.Second
 )
 
-// TestNodeIsKilled ends a node as kill -9 does: nothing is given back, nobody says good-bye.
+// TestNodeIsKilled kills a node with SIGKILL, so that it cannot release its locks.
 func TestNodeIsKilled(t *testing.T) {
 	if endpoint := os.Getenv(childEndpoint); endpoint != "" {
 		hang(t, endpoint)
@@ -52,35 +51,35 @@ func TestNodeIsKilled(t *testing.T) {
 	must(t, child.Process.Kill())
 	killed := time.Now()
 	if err := child.Wait(); err == nil {
-		t.Error("the node ended well")
+		t.Error("the node exited normally")
 	}
 
 	store, err := etcd.Open(etcd.Config{Endpoints: []string{cfg.Endpoint()}, Logger: quiet})
 	must(t, err)
 	defer store.Close()
-	d := &diary{}
-	r, stop := node(t, topo.New(store).WithLogger(quiet), "n2", one(d.step("a"), d.step("b"), d.step("c")))
+	d := &stepLog{}
+	r, stop := node(t, topo.New(store).WithLogger(quiet), "n2", singleOp(d.step("a"), d.step("b"), d.step("c")))
 	defer stop()
-	w := until(t, r, done)
-	wantDiary(t, d, "[b c]") // the first step was done and recorded
+	w := awaitState(t, r, done)
+	wantSteps(t, d, "[b c]") // the first step was done and recorded
 	took := w.GetOwner().GetSince().AsTime().Sub(killed)
-	t.Logf("taken over %s after the death", took.Round(time.Millisecond))
-	if took > takeOverWithin {
-		t.Errorf("taken over after %s, want %s at most", took, takeOverWithin)
+	t.Logf("taken over %s after the kill", took.Round(time.Millisecond))
+	if took > maxTakeOverTime {
+		t.Errorf("taken over after %s, want %s at most", took, maxTakeOverTime)
 	}
 }
 
 func hang(t *testing.T, endpoint string) {
 	store, err := etcd.Open(etcd.Config{Endpoints: []string{endpoint}, Logger: quiet})
 	must(t, err)
-	d := &diary{}
+	d := &stepLog{}
 	b := d.step("b")
 	b.Do = func(ctx context.Context, _ *run.Work) error {
 		os.Stdout.WriteString("it hangs\n")
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	r, _ := mortal(t, topo.New(store).WithLogger(quiet), "n1", one(d.step("a"), b, d.step("c")), killedTTL)
+	r, _ := nodeWithTTL(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.step("a"), b, d.step("c")), killedTTL)
 	begin(t, r)
-	until(t, r, done)
+	awaitState(t, r, done)
 }

@@ -1,8 +1,6 @@
-// Package run performs workflows: it keeps their records in the topology (Journal), calls the code of their steps (Runner), takes
-// over what a dead control node left in the middle, and answers people who want to see, pause, resume or cancel one.
+// Package run executes workflows. Journal stores their records in the topology. Runner runs their steps, takes over workflows from crashed control nodes, and handles requests to pause, resume or cancel.
 //
-// What follows from an event is decided by package workflow; what a step means is known by its Kind alone. Nothing here touches a
-// server, and no step is performed that is not recorded as begun by the holder of the operation's locks.
+// Package workflow decides the state transitions, and each Kind implements its own steps. A step runs only after the holder of the operation's locks has recorded it as begun.
 package run
 
 import (
@@ -22,92 +20,82 @@ import (
 )
 
 const (
-	// FirstOperation is what a workflow begins with unless its request says otherwise; CancelOperation is what takes back the
-	// operations that have ended, in a kind that has more than one.
+	// FirstOperation is the default initial operation of a workflow. CancelOperation undoes the completed operations of a kind that has several.
 	FirstOperation  = "run"
 	CancelOperation = "cancel"
-	// maxLocks leaves room in a transaction of 100 comparisons for the record's own.
+	// maxLocks leaves room for the record's own comparisons in a transaction limited to 100.
 	maxLocks = 90
 )
 
-// Kind knows the operations of one sort of workflow.
+// Kind defines the operations of one type of workflow.
 type Kind interface {
-	// Name stands in the records and never changes.
+	// Name is stored in records and must never change.
 	Name() string
-	// Operation returns an operation of the workflow, or refuses it with an error for the person who asked. It is called when the
-	// operation is asked for and again by each node that takes over. So it does no I/O, and the names of the steps depend only on
-	// the spec, the arguments, the stage, and facts of earlier operations.
+	// Operation builds the named operation, or returns an error for the requester. It is called when the operation is requested and again by each node that takes over. It must therefore do no I/O, and the step names may depend only on the spec, the arguments, the stage and the facts of earlier operations.
 	Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (Operation, error)
 }
 
-// Operation is an ordered list of steps that is done, or taken back, as a whole.
+// Operation is an ordered list of steps that is completed or rolled back as a whole.
 type Operation struct {
 	Steps []Step
-	// Then, Cancels and WayOut are those of workflow.Operation.
-	Then    string
-	Cancels bool
-	WayOut  string
-	// Locks are held while the operation is under way, and every record that its owner writes depends on them. The lock
-	// "workflows/ID" if empty. They are given back when it ends, is paused or waits for a person.
+	// NextStage, Cancels and CancelHint are described in workflow.Operation.
+	NextStage  string
+	Cancels    bool
+	CancelHint string
+	// Locks are held while the operation runs, and all of the owner's journal writes are conditional on them. The default is "workflows/ID". They are released when the operation ends, pauses or waits for an operator.
 	Locks []string
-	// LockTTL is how long another node waits after the owner died; the runner's if zero.
+	// LockTTL is how long the locks outlive a crashed owner. Zero selects the runner's value.
 	LockTTL time.Duration
-	// Limit is the time after which the operation is taken back, unless the request gives another; zero is none.
-	Limit time.Duration
+	// Timeout is the time after which the operation rolls back, unless the request overrides it. Zero means no timeout.
+	Timeout time.Duration
 }
 
-// Step is a step with its code. The functions get a context that ends with the locks, with the time that the step has, and
-// when a person wants something else; they must return soon after that. Each may be called again after it was broken off at
-// any instruction, by this node or another.
+// Step is a step with its implementation. The context passed to its functions is canceled when the locks are lost, the step times out, or an operator pauses or cancels. They must then return promptly. They must also be idempotent, because any node may call them again after an interruption at any point.
 type Step struct {
 	workflow.Step
-	// Timeout bounds one attempt; zero is no bound but those above.
+	// Timeout limits one attempt. Zero adds no limit.
 	Timeout time.Duration
-	// Locks are taken before the step, in either direction, and kept as long as the steps that follow name them too, for what others must not be kept from longer: they
-	// come on top of the operation's. What the journal writes does not depend on them, so the step compares by itself what it changes.
+	// Locks are held in addition to the operation's locks, for resources that must be locked only briefly. They are acquired before the step runs in either direction and kept while the following steps list them too. Journal writes are not conditional on them, so the step must guard its own changes with comparisons.
 	Locks []string
-	// Do makes it so. It first reads whatever must hold for it, and returns nil only if it has seen that it is so.
+	// Do performs the step. It checks its preconditions first and returns nil only after it has verified the result.
 	Do func(ctx context.Context, w *Work) error
-	// Undo puts back what was there before Do, also if Do did only a part of it, or nothing.
+	// Undo restores the state from before Do, even if Do ran only partly or not at all.
 	Undo func(ctx context.Context, w *Work) error
-	// Done reads from the world whether the step has been done completely. Unknown if it cannot tell. It may be nil, but for a
-	// step of no return; then Do is called again after a take-over. With True it has set the facts that Do would have set.
+	// Done checks the actual state and reports whether the step is complete, or Unknown. When it returns True, it must have set the facts that Do would set. It is required for a point of no return. If it is nil, Do is repeated after a takeover.
 	Done func(ctx context.Context, w *Work) fact.Truth
-	// Write is, where nothing but the topology is changed, all of Do as one change of it; nil if it is not that. Where it follows
-	// at once on another step it is made by the very write that records that step as done and this one too, so that nobody waits
-	// for the journal in between. If it fails, for whatever reason, nothing has happened and Do is called as ever.
+	// Write is an optional fast path for a step that changes only the topology. It returns the whole effect of Do as one change. If the step directly follows another, the change is committed in the journal write that marks both as done, which saves a round trip. If that fails for any reason, nothing has changed and Do is called as usual.
 	Write func(ctx context.Context, w *Work) (topo.Change, error)
 }
 
-// NeverHeals marks an error that trying again cannot cure.
-func NeverHeals(err error) error { return &neverHeals{err} }
+// Permanent marks err as an error that retrying cannot fix.
+func Permanent(err error) error { return &permanentError{err} }
 
-type neverHeals struct{ error }
+type permanentError struct{ error }
 
-func (e *neverHeals) Unwrap() error { return e.error }
+func (e *permanentError) Unwrap() error { return e.error }
 
-// Hopeless says whether an error is marked as one that trying again cannot cure.
-func Hopeless(err error) bool {
-	var never *neverHeals
-	return errors.As(err, &never)
+// IsPermanent reports whether err was marked by Permanent.
+func IsPermanent(err error) bool {
+	var perm *permanentError
+	return errors.As(err, &perm)
 }
 
-// classOf says whether trying again may help. What nobody has marked may heal.
+// classOf classifies an error. Unmarked errors are retryable.
 func classOf(err error) workflowv1.ErrorClass {
-	if Hopeless(err) {
+	if IsPermanent(err) {
 		return workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS
 	}
 	return workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
 }
 
-// kinds are the kinds of a runner by name.
+// kinds maps names to the kinds registered with a runner.
 type kinds map[string]Kind
 
-// operation builds an operation of a workflow and checks that it can be performed.
+// operation builds and validates an operation of a workflow.
 func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (Operation, error) {
 	kind, ok := k[w.GetKind()]
 	if !ok {
-		return Operation{}, errcode.New(errcode.WorkflowForeign, w.GetId(), w.GetKind())
+		return Operation{}, errcode.New(errcode.WorkflowUnknownSteps, w.GetId(), w.GetKind())
 	}
 	op, err := kind.Operation(w, name, args)
 	if err != nil {
@@ -118,47 +106,47 @@ func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (
 		op.Locks = []string{"workflows/" + w.GetId()}
 	}
 	if op.LockTTL != 0 && op.LockTTL < topo.MinLockTTL {
-		return Operation{}, fmt.Errorf("operation %s of kind %s: a lock's life of %s is under %s", name, w.GetKind(), op.LockTTL, topo.MinLockTTL)
+		return Operation{}, fmt.Errorf("operation %s of kind %s: lock TTL %s is below the minimum of %s", name, w.GetKind(), op.LockTTL, topo.MinLockTTL)
 	}
 	if len(op.Locks) > maxLocks {
 		return Operation{}, fmt.Errorf("operation %s of kind %s needs %d locks, the limit is %d", name, w.GetKind(), len(op.Locks), maxLocks)
 	}
-	if err := op.complete(); err != nil {
+	if err := op.validateFuncs(); err != nil {
 		return Operation{}, fmt.Errorf("operation %s of kind %s: %w", name, w.GetKind(), err)
 	}
 	return op, nil
 }
 
-// present builds the operation that a record is in, and refuses one whose steps are others than those recorded.
-func (k kinds) present(w *workflowv1.Workflow) (Operation, error) {
+// currentOperation builds the record's current operation. It fails if the steps differ from the recorded ones.
+func (k kinds) currentOperation(w *workflowv1.Workflow) (Operation, error) {
 	op, err := k.operation(w, w.GetOperation().GetName(), w.GetOperation().GetArgs())
 	if err != nil {
 		return Operation{}, err
 	}
 	if !workflow.SameSteps(w.GetOperation(), op.declared()) {
-		return Operation{}, errcode.New(errcode.WorkflowForeign, w.GetId(), w.GetKind())
+		return Operation{}, errcode.New(errcode.WorkflowUnknownSteps, w.GetId(), w.GetKind())
 	}
 	return op, nil
 }
 
-// complete says which code is missing.
-func (o Operation) complete() error {
+// validateFuncs checks that every step has the functions it needs.
+func (o Operation) validateFuncs() error {
 	passed := false
 	for _, s := range o.Steps {
 		passed = passed || s.NoReturn != ""
 		switch {
 		case s.Do == nil:
-			return fmt.Errorf("step %q has no code", s.Name)
+			return fmt.Errorf("step %q has no Do function", s.Name)
 		case s.NoReturn != "" && s.Done == nil:
-			return fmt.Errorf("step %q cannot be taken back and must be able to tell whether it has happened", s.Name)
+			return fmt.Errorf("step %q is a point of no return and needs a Done function", s.Name)
 		case s.Undo == nil && !s.ReadOnly && !passed && !o.Cancels:
-			return fmt.Errorf("step %q changes something, has no code to take that back, and does not say why it cannot be", s.Name)
+			return fmt.Errorf("step %q has no Undo function and is neither ReadOnly nor NoReturn", s.Name)
 		}
 	}
 	return nil
 }
 
-// declared are the steps as they are recorded.
+// declared returns the step declarations to store in the record.
 func (o Operation) declared() []workflow.Step {
 	out := make([]workflow.Step, len(o.Steps))
 	for i, s := range o.Steps {
@@ -167,16 +155,16 @@ func (o Operation) declared() []workflow.Step {
 	return out
 }
 
-// plan is the operation as it is recorded; zero limit means the kind's.
+// plan returns the operation declaration to store in the record. A zero limit selects o.Timeout.
 func (o Operation) plan(name string, args *anypb.Any, by string, limit time.Duration, now time.Time) workflow.Operation {
 	out := workflow.Operation{
-		Name: name, Args: args, Steps: o.declared(), Then: o.Then, Cancels: o.Cancels, WayOut: o.WayOut, By: by,
+		Name: name, Args: args, Steps: o.declared(), NextStage: o.NextStage, Cancels: o.Cancels, CancelHint: o.CancelHint, By: by,
 	}
 	if limit == 0 {
-		limit = o.Limit
+		limit = o.Timeout
 	}
 	if limit > 0 && !o.Cancels {
-		out.GiveUpAt = now.Add(limit)
+		out.Deadline = now.Add(limit)
 	}
 	return out
 }

@@ -24,10 +24,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// patience bounds each wait for something that must happen.
-const patience = 20 * time.Second
+// waitTimeout limits each wait for an expected event.
+const waitTimeout = 20 * time.Second
 
-// script is a kind whose operations are given.
+// script is a workflow kind with a fixed set of operations.
 type script map[string]run.Operation
 
 func (script) Name() string { return "script" }
@@ -40,38 +40,38 @@ func (s script) Operation(_ *workflowv1.Workflow, name string, _ *anypb.Any) (ru
 	return op, nil
 }
 
-// one is a kind with one operation of these steps.
-func one(steps ...run.Step) script { return script{run.FirstOperation: {Steps: steps}} }
+// singleOp returns a kind whose only operation has these steps.
+func singleOp(steps ...run.Step) script { return script{run.FirstOperation: {Steps: steps}} }
 
-// diary is what steps did, in order.
-type diary struct {
+// stepLog records the actions of steps in order.
+type stepLog struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (d *diary) add(line string) {
+func (d *stepLog) add(line string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.lines = append(d.lines, line)
 }
 
-func (d *diary) String() string {
+func (d *stepLog) String() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return fmt.Sprint(d.lines)
 }
 
-// step writes itself into the diary, both ways.
-func (d *diary) step(name string) run.Step {
+// step returns a step that logs its Do and Undo calls.
+func (d *stepLog) step(name string) run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: name, Changes: "the diary"},
+		Step: workflow.Step{Name: name, Changes: "the step log"},
 		Do:   func(context.Context, *run.Work) error { d.add(name); return nil },
 		Undo: func(context.Context, *run.Work) error { d.add("un" + name); return nil },
 	}
 }
 
-// blocked is a step that waits until its context ends, or go is closed.
-func (d *diary) blocked(name string, begun chan<- struct{}, going <-chan struct{}) run.Step {
+// blocked returns a step that blocks until its context is done or release is closed.
+func (d *stepLog) blocked(name string, begun chan<- struct{}, release <-chan struct{}) run.Step {
 	s := d.step(name)
 	s.Do = func(ctx context.Context, _ *run.Work) error {
 		select {
@@ -82,7 +82,7 @@ func (d *diary) blocked(name string, begun chan<- struct{}, going <-chan struct{
 		case <-ctx.Done():
 			d.add(name + " stopped")
 			return context.Cause(ctx)
-		case <-going:
+		case <-release:
 			d.add(name)
 			return nil
 		}
@@ -104,15 +104,14 @@ func newMem(t *testing.T) *topo.Topo {
 	return topo.New(store).WithLogger(quiet)
 }
 
-// node starts a control node on a topology; stop ends it and waits for that. Its locks outlast the moments at which a busy machine cannot
-// renew them.
+// node starts a runner; stop shuts it down and waits. The lock TTL is long enough to survive delayed renewals on a busy machine.
 func node(t testing.TB, tp *topo.Topo, name string, k run.Kind) (r *run.Runner, stop func()) {
 	t.Helper()
-	return mortal(t, tp, name, k, 10*time.Second)
+	return nodeWithTTL(t, tp, name, k, 10*time.Second)
 }
 
-// mortal is node with locks that live for so long when it dies.
-func mortal(t testing.TB, tp *topo.Topo, name string, k run.Kind, lockTTL time.Duration) (r *run.Runner, stop func()) {
+// nodeWithTTL is like node with the given lock TTL.
+func nodeWithTTL(t testing.TB, tp *topo.Topo, name string, k run.Kind, lockTTL time.Duration) (r *run.Runner, stop func()) {
 	t.Helper()
 	r, err := run.New(run.Config{Topo: tp, Owner: name, Kinds: []run.Kind{k}, Log: quiet, LockTTL: lockTTL})
 	must(t, err)
@@ -133,32 +132,32 @@ func begin(t *testing.T, r *run.Runner, claims ...string) *workflowv1.Workflow {
 	return w
 }
 
-// until follows the workflow to a state.
-func until(t *testing.T, r *run.Runner, want workflowv1.State) *workflowv1.Workflow {
+// awaitState waits until the workflow reaches the given state.
+func awaitState(t *testing.T, r *run.Runner, want workflowv1.State) *workflowv1.Workflow {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	w, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return w.GetState() == want })
 	if err != nil || w.GetState() != want {
-		t.Fatalf("it is %s and not %s: %v\n%v", workflow.StateWord(w.GetState()), workflow.StateWord(want), err, w)
+		t.Fatalf("state is %s, want %s: %v\n%v", workflow.StateName(w.GetState()), workflow.StateName(want), err, w)
 	}
 	return w
 }
 
 const (
-	pending   = workflowv1.State_STATE_PENDING
-	running   = workflowv1.State_STATE_RUNNING
-	paused    = workflowv1.State_STATE_PAUSED
-	waiting   = workflowv1.State_STATE_WAITING
-	resting   = workflowv1.State_STATE_RESTING
-	done      = workflowv1.State_STATE_DONE
-	cancelled = workflowv1.State_STATE_CANCELLED
-	failed    = workflowv1.State_STATE_FAILED
+	pending  = workflowv1.State_STATE_PENDING
+	running  = workflowv1.State_STATE_RUNNING
+	paused   = workflowv1.State_STATE_PAUSED
+	waiting  = workflowv1.State_STATE_WAITING
+	idle     = workflowv1.State_STATE_RESTING
+	done     = workflowv1.State_STATE_DONE
+	canceled = workflowv1.State_STATE_CANCELLED
+	failed   = workflowv1.State_STATE_FAILED
 )
 
-func wantDiary(t *testing.T, d *diary, want string) {
+func wantSteps(t *testing.T, d *stepLog, want string) {
 	t.Helper()
 	if got := d.String(); got != want {
-		t.Errorf("the diary says %s, want %s", got, want)
+		t.Errorf("step log is %s, want %s", got, want)
 	}
 }

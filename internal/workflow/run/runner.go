@@ -21,85 +21,79 @@ import (
 )
 
 const (
-	// DefaultLockTTL is how long an operation stands still when its node dies, before another may take over.
+	// DefaultLockTTL is how long an operation stalls after its node crashes before another node can take over.
 	DefaultLockTTL = 3 * time.Second
-	// DefaultLookEvery is how often a node looks for workflows that nobody works on, besides at once when a lock is released: two lists
-	// of the topology each time.
-	DefaultLookEvery = time.Second
-	// DefaultMaxActive bounds the recoveries that a node works on at the same time, and its other workflows, which may take days; what is over it
-	// waits for the next look. A host that dies with the primaries of 500 shards is the largest that is meant to be healed in one go.
+	// DefaultPollInterval is how often a node polls for unattended workflows. A released lock also triggers a poll. Each poll makes two topology list calls.
+	DefaultPollInterval = time.Second
+	// DefaultMaxActive limits the recoveries that a node runs concurrently and, separately, its other workflows, which may take days. The excess waits for the next poll. The value is sized to recover from the loss of a host with 500 primaries in one round.
 	DefaultMaxActive = 512
-	// lockWait bounds the wait for an operation's locks; after it the next look tries again.
+	// lockWait limits the wait for an operation's locks. The next poll tries again.
 	lockWait = 10 * time.Second
-	// pruneEvery is how often old records are looked through.
-	pruneEvery = 10 * time.Minute
+	// pruneInterval is how often old records are pruned.
+	pruneInterval = 10 * time.Minute
 )
 
-// Config says what a runner works with.
+// Config configures a Runner.
 type Config struct {
 	Topo *topo.Topo
 	// Owner names this node in records and locks.
 	Owner string
 	Kinds []Kind
-	// Mine says which workflows this node takes over when nobody works on them and, by this node's clock, nothing has happened to them
-	// for at least so long; nil is all. It must not be narrower than what the other nodes leave to it. A workflow that was begun here is
-	// worked on here in any case.
-	Mine func(w *workflowv1.Workflow, idle time.Duration) bool
-	Log  *slog.Logger
-	// Admit is asked before a workflow is recorded, after it was found to be one that can be performed; its error refuses it. Rested is
-	// told of each workflow that this node brought to its end, or to a wait for a person; it gets a copy and returns at once. Both
-	// may be nil.
-	Admit  func(context.Context, Request) error
-	Rested func(context.Context, *workflowv1.Workflow)
-	// LockTTL, LookEvery and MaxActive have the defaults above if zero.
-	LockTTL   time.Duration
-	LookEvery time.Duration
-	MaxActive int
-	// Seam lets tests end the work at a point, as the death of the node would; nil in production.
-	Seam Seam
+	// ShouldTakeOver reports whether this node should take over an unattended workflow that has been unchanged for at least idle on the local clock. Nil accepts all. It must accept every workflow that the other nodes leave to this one. Workflows started on this node always run here.
+	ShouldTakeOver func(w *workflowv1.Workflow, idle time.Duration) bool
+	Log            *slog.Logger
+	// Admit is called after a workflow has been validated and before it is recorded; an error rejects it. OnStopped receives a copy of the record when this node has finished an operation or stopped to wait for an operator; it must not block. Both may be nil.
+	Admit     func(context.Context, Request) error
+	OnStopped func(context.Context, *workflowv1.Workflow)
+	// LockTTL, PollInterval and MaxActive use their defaults if they are zero.
+	LockTTL      time.Duration
+	PollInterval time.Duration
+	MaxActive    int
+	// Failpoint lets tests simulate a crash at a chosen point. It is nil in production.
+	Failpoint Failpoint
 }
 
-// Runner works on workflows. Make it with New and let it work with Run.
+// Runner executes workflows. Create it with New and start it with Run.
 type Runner struct {
 	cfg     Config
 	kinds   kinds
 	journal *Journal
 
-	// fresh are the pending workflows of the last look, with their revisions. Only Run uses it.
-	fresh map[string]int64
-	seen  sightings
+	// pending holds the revisions of the workflows that were pending at the last poll. Only Run uses it.
+	pending   map[string]int64
+	idleTimes idleTracker
 
 	mu     sync.Mutex
 	base   context.Context        // nil unless Run is running
-	early  []*workflowv1.Workflow // what was to be worked on before Run was running
+	queued []*workflowv1.Workflow // submitted before Run started
 	active map[string]*task
 	wg     sync.WaitGroup
 }
 
-// task is a workflow that is worked on: again says that it is to be looked at once more, heals that it is a recovery that others of its shard wait for.
-type task struct{ again, heals bool }
+// task is a workflow that this node is running. rerun requests another pass after the current one. recovery marks a workflow that blocks the other recoveries of its shard.
+type task struct{ rerun, recovery bool }
 
-// New makes a runner, or says what is wrong with the configuration.
+// New validates cfg and creates a Runner.
 func New(cfg Config) (*Runner, error) {
 	if cfg.LockTTL == 0 {
 		cfg.LockTTL = DefaultLockTTL
 	}
-	if cfg.LookEvery == 0 {
-		cfg.LookEvery = DefaultLookEvery
+	if cfg.PollInterval == 0 {
+		cfg.PollInterval = DefaultPollInterval
 	}
 	if cfg.MaxActive == 0 {
 		cfg.MaxActive = DefaultMaxActive
 	}
-	if cfg.Mine == nil {
-		cfg.Mine = func(*workflowv1.Workflow, time.Duration) bool { return true }
+	if cfg.ShouldTakeOver == nil {
+		cfg.ShouldTakeOver = func(*workflowv1.Workflow, time.Duration) bool { return true }
 	}
 	switch {
 	case cfg.Topo == nil || cfg.Log == nil || cfg.Owner == "":
-		return nil, errors.New("workflow runner: topology, logger and owner are needed")
+		return nil, errors.New("workflow runner: Topo, Log and Owner are required")
 	case cfg.LockTTL < topo.MinLockTTL:
-		return nil, fmt.Errorf("workflow runner: a lock's life of %s is under %s", cfg.LockTTL, topo.MinLockTTL)
-	case cfg.LookEvery < 0 || cfg.MaxActive < 0:
-		return nil, errors.New("workflow runner: negative limits")
+		return nil, fmt.Errorf("workflow runner: lock TTL %s is below the minimum of %s", cfg.LockTTL, topo.MinLockTTL)
+	case cfg.PollInterval < 0 || cfg.MaxActive < 0:
+		return nil, errors.New("workflow runner: PollInterval and MaxActive must not be negative")
 	}
 	r := &Runner{cfg: cfg, kinds: kinds{}, journal: NewJournal(cfg.Topo, cfg.Log), active: map[string]*task{}}
 	for _, k := range cfg.Kinds {
@@ -111,57 +105,56 @@ func New(cfg Config) (*Runner, error) {
 	return r, nil
 }
 
-// Journal is where the runner's records are.
+// Journal returns the runner's journal.
 func (r *Runner) Journal() *Journal { return r.journal }
 
-// Run works until ctx ends: on what is begun through this runner at once, and on what nobody works on after a look. When it
-// returns nothing is under way any more, and all locks were given back for others to take over.
+// Run executes workflows until ctx is done. Workflows started through this runner run immediately, and unattended ones are found by polling. When Run returns, no step is running and all locks have been released for other nodes.
 func (r *Runner) Run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r.mu.Lock()
-	early := r.early
-	r.base, r.early = ctx, nil
+	queued := r.queued
+	r.base, r.queued = ctx, nil
 	r.mu.Unlock()
-	for _, w := range early {
+	for _, w := range queued {
 		r.spawn(w)
 	}
 	released := r.cfg.Topo.WatchReleases(ctx)
-	tick := time.NewTicker(r.cfg.LookEvery)
+	tick := time.NewTicker(r.cfg.PollInterval)
 	defer tick.Stop()
 	pruned := time.Now()
 	for ctx.Err() == nil {
-		if err := r.look(ctx); err != nil && ctx.Err() == nil {
-			r.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "workflows cannot be looked at", obs.Err(err))
+		if err := r.poll(ctx); err != nil && ctx.Err() == nil {
+			r.cfg.Log.LogAttrs(ctx, slog.LevelDebug, "failed to poll workflows", obs.Err(err))
 		}
-		if time.Since(pruned) >= pruneEvery {
+		if time.Since(pruned) >= pruneInterval {
 			pruned = time.Now()
 			if err := r.journal.Prune(ctx); err != nil && ctx.Err() == nil {
-				r.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "old workflows were not forgotten", obs.Err(err))
+				r.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "failed to prune old workflows", obs.Err(err))
 			}
 		}
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
-		case <-released: // perhaps its holder died
+		case <-released: // the holder may have crashed
 		}
 	}
 	r.mu.Lock()
 	r.base = nil
 	r.mu.Unlock()
 	r.wg.Wait()
-	for range released { // until the watch has ended
+	for range released { // drain until the watch closes
 	}
 }
 
-// look takes on the workflows of this node's share that have something to do and whose locks nobody holds.
-func (r *Runner) look(ctx context.Context) error {
+// poll starts the runnable workflows that this node should take over and whose locks are free.
+func (r *Runner) poll(ctx context.Context) error {
 	began := time.Now()
 	open, err := r.cfg.Topo.OpenWorkflows(ctx, "")
 	if err != nil {
 		return err
 	}
-	r.seen.look(open, began)
+	r.idleTimes.observePoll(open, began)
 	if len(open) == 0 {
 		return nil
 	}
@@ -169,35 +162,35 @@ func (r *Runner) look(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	fresh := map[string]int64{}
+	pending := map[string]int64{}
 	for _, e := range open {
 		w := e.Record
-		next := workflow.Next(w).What
+		next := workflow.Next(w).Type
 		if next == workflow.ToTakeOver {
-			fresh[w.GetId()] = e.Revision
-			if r.fresh[w.GetId()] != e.Revision {
-				continue // whoever recorded it is about to take it on, or else the next look does
+			pending[w.GetId()] = e.Revision
+			if r.pending[w.GetId()] != e.Revision {
+				continue // give its creator until the next poll to start it
 			}
 		}
 		if next == workflow.Nothing {
 			continue
 		}
-		if idle, _ := r.seen.idle(w, time.Now()); r.cfg.Mine(w, idle) && r.free(w, held) {
+		if idle, _ := r.idleTimes.idle(w, time.Now()); r.cfg.ShouldTakeOver(w, idle) && r.canRun(w, held) {
 			r.spawn(w)
 		}
 	}
-	r.fresh = fresh
+	r.pending = pending
 	return nil
 }
 
-// free says whether the workflow can be worked on: its steps are known here, and nobody holds one of its locks.
-func (r *Runner) free(w *workflowv1.Workflow, held map[string]string) bool {
-	if workflow.Next(w).What == workflow.ToCancel {
-		return r.kinds[w.GetKind()] != nil // which locks it needs is known when the operation "cancel" has been begun
+// canRun reports whether this node knows the workflow's steps and none of its locks is held.
+func (r *Runner) canRun(w *workflowv1.Workflow, held map[string]string) bool {
+	if workflow.Next(w).Type == workflow.ToCancel {
+		return r.kinds[w.GetKind()] != nil // the locks are unknown until "cancel" has started
 	}
-	op, err := r.kinds.present(w)
+	op, err := r.kinds.currentOperation(w)
 	if err != nil {
-		r.cfg.Log.Debug("a workflow is left to other nodes", "workflow", w.GetId(), "error", err)
+		r.cfg.Log.Debug("leaving workflow to other nodes", "workflow", w.GetId(), "error", err)
 		return false
 	}
 	for _, name := range op.Locks {
@@ -208,74 +201,73 @@ func (r *Runner) free(w *workflowv1.Workflow, held map[string]string) bool {
 	return true
 }
 
-// spawn starts working on a workflow. If this node is at it already it looks once more afterwards, so that no wish is missed.
+// spawn starts running a workflow. If it is already running here, spawn schedules another pass so that no request is missed.
 func (r *Runner) spawn(w *workflowv1.Workflow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	id, mine := w.GetId(), &task{heals: heals(w)}
+	id, newTask := w.GetId(), &task{recovery: isRecovery(w)}
 	if t := r.active[id]; t != nil {
-		t.again = true
+		t.rerun = true
 		return
 	}
-	if r.base == nil && len(r.early) < r.cfg.MaxActive {
-		r.early = append(r.early, w)
+	if r.base == nil && len(r.queued) < r.cfg.MaxActive {
+		r.queued = append(r.queued, w)
 	}
-	alike := 0
+	sameClass := 0
 	for _, t := range r.active {
-		if t.heals == mine.heals {
-			alike++
+		if t.recovery == newTask.recovery {
+			sameClass++
 		}
 	}
-	if r.base == nil || alike >= r.cfg.MaxActive {
+	if r.base == nil || sameClass >= r.cfg.MaxActive {
 		return
 	}
 	ctx := r.base
-	r.active[id] = mine
+	r.active[id] = newTask
 	r.wg.Go(func() {
 		for {
 			r.drive(ctx, id)
 			r.mu.Lock()
-			if !mine.again || ctx.Err() != nil {
+			if !newTask.rerun || ctx.Err() != nil {
 				delete(r.active, id)
 				r.mu.Unlock()
 				return
 			}
-			mine.again = false
+			newTask.rerun = false
 			r.mu.Unlock()
 		}
 	})
 }
 
-// heals says whether a workflow is a recovery that all others of its shard wait for.
-func heals(w *workflowv1.Workflow) bool {
-	return slices.ContainsFunc(w.GetClaims(), func(c string) bool { return strings.HasPrefix(c, topo.RecoveryClaims) })
+// isRecovery reports whether a workflow holds a shard's recovery claim, which blocks the shard's other recoveries.
+func isRecovery(w *workflowv1.Workflow) bool {
+	return slices.ContainsFunc(w.GetClaims(), func(c string) bool { return strings.HasPrefix(c, topo.RecoveryClaimPrefix) })
 }
 
-// Request is a workflow to be begun.
+// Request describes a workflow to start.
 type Request struct {
-	// ID is KEYSPACE.NAME; see NewID for those that nobody names.
+	// ID is KEYSPACE.NAME. NewID generates one.
 	ID, Kind string
-	// Title says in words what it is for.
+	// Title is a human-readable description.
 	Title string
 	Spec  proto.Message
-	// Claims are things that no other workflow may claim until this one is over, such as "primary of shop/-80".
+	// Claims name the resources that this workflow holds exclusively until it finishes, such as "primary of shop/-80".
 	Claims   []string
 	Facts    workflow.Facts
 	Evidence *workflowv1.Evidence
 	// Operation is FirstOperation if empty.
 	Operation string
 	Args      proto.Message
-	// By is who asks for it.
+	// By identifies the requester.
 	By string
-	// Limit is the time after which it is taken back; the kind's if zero.
-	Limit time.Duration
-	// Within bounds writing it down, once it is admitted: what is wanted because of something seen must not begin much later. Zero is as long as the
-	// context allows. Still is asked right before that; its error refuses it. It may be nil.
-	Within time.Duration
-	Still  func() error
+	// Timeout is the time after which the operation rolls back. Zero selects the kind's default.
+	Timeout time.Duration
+	// CreateTimeout limits storing the admitted workflow, so that it does not start on stale evidence. Zero leaves only the context's deadline. Precondition, if not nil, is called just before storing, and an error rejects the request.
+	CreateTimeout time.Duration
+	Precondition  func() error
 }
 
-// plan makes the plan of a request, with the operation's steps.
+// plan builds the plan and the first operation for a request.
 func (r *Runner) plan(req Request, now time.Time) (workflow.Plan, Operation, error) {
 	if req.Operation == "" {
 		req.Operation = FirstOperation
@@ -292,7 +284,7 @@ func (r *Runner) plan(req Request, now time.Time) (workflow.Plan, Operation, err
 	if err != nil {
 		return p, Operation{}, err
 	}
-	p.Operation = op.plan(req.Operation, args, req.By, req.Limit, now)
+	p.Operation = op.plan(req.Operation, args, req.By, req.Timeout, now)
 	return p, op, nil
 }
 
@@ -307,8 +299,7 @@ func pack(m proto.Message) (*anypb.Any, error) {
 	return a, nil
 }
 
-// Begin records a workflow and returns; it goes on whether or not anybody waits for it. Refused with WorkflowClaimed if another
-// has one of its claims, with RecordExists if one of its id is open.
+// Begin records a workflow and returns while it runs in the background. It fails with WorkflowClaimed if another workflow holds one of the claims, and with RecordExists if an open workflow has the same ID.
 func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, error) {
 	now := time.Now()
 	p, _, err := r.plan(req, now)
@@ -321,29 +312,29 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 	}
 	if r.cfg.Admit != nil {
 		if err := r.cfg.Admit(ctx, req); err != nil {
-			return nil, fmt.Errorf("workflow %s was not begun: %w", req.ID, err)
+			return nil, fmt.Errorf("workflow %s was not started: %w", req.ID, err)
 		}
 	}
-	if req.Still != nil {
-		if err := req.Still(); err != nil {
-			return nil, fmt.Errorf("workflow %s was not begun: %w", req.ID, err)
+	if req.Precondition != nil {
+		if err := req.Precondition(); err != nil {
+			return nil, fmt.Errorf("workflow %s was not started: %w", req.ID, err)
 		}
 	}
-	if req.Within > 0 {
+	if req.CreateTimeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, req.Within)
+		ctx, cancel = context.WithTimeout(ctx, req.CreateTimeout)
 		defer cancel()
 	}
 	if err := r.journal.create(ctx, w); err != nil {
 		return nil, err
 	}
-	r.seen.made(w, now)
+	r.idleTimes.observeCreated(w, now)
 	obs.Event(ctx, r.cfg.Log, eventBegun, slog.String("workflow", w.GetId()), slog.String("kind", w.GetKind()), slog.String("title", w.GetTitle()))
 	r.spawn(w)
 	return w, nil
 }
 
-// Operate begins the next operation of a workflow that rests.
+// Operate starts the next operation of an idle workflow.
 func (r *Runner) Operate(ctx context.Context, id, name string, args proto.Message, by string, limit time.Duration) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -351,7 +342,7 @@ func (r *Runner) Operate(ctx context.Context, id, name string, args proto.Messag
 	}
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if w.GetState() != workflowv1.State_STATE_RESTING {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateWord(w.GetState()), fmt.Sprintf("%s must wait until its operation %s is over", name, w.GetOperation().GetName()))
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), fmt.Sprintf("cannot start %s until operation %s has finished", name, w.GetOperation().GetName()))
 		}
 		return r.start(w, name, packed, by, limit)
 	})
@@ -365,24 +356,22 @@ func (r *Runner) start(w *workflowv1.Workflow, name string, args *anypb.Any, by 
 	return workflow.Start{Operation: op.plan(name, args, by, limit, time.Now())}, nil
 }
 
-// Pause keeps further steps from being begun, once nothing is held up by those that are under way. It is refused for a recovery: one that was
-// forgotten would keep a shard from ever getting another primary.
+// Pause prevents further steps from starting once no urgent step is in progress. A recovery cannot be paused, because a forgotten one would block every failover of its shard.
 func (r *Runner) Pause(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
-		if heals(w) {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateWord(w.GetState()), "all other recoveries of the shard wait for it, so it cannot be paused: let it end, or cancel it")
+		if isRecovery(w) {
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "a recovery cannot be paused because it blocks all other recoveries of the shard; let it finish or cancel it")
 		}
 		return workflow.Pause{}, nil
 	})
 }
 
-// Resume lets a workflow go on that is paused, waits for a person, or waits before it tries again.
+// Resume continues a workflow that is paused, waiting for an operator, or waiting to retry.
 func (r *Runner) Resume(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	return r.change(ctx, id, func(*workflowv1.Workflow) (workflow.Event, error) { return workflow.Resume{}, nil })
 }
 
-// Cancel has everything taken back that the workflow did. It returns when that is recorded, not when it is done. What was cancelled
-// already stays so without an error. Refused with WorkflowNoReturn after the point of no return.
+// Cancel requests a rollback of the whole workflow. It returns once the request is recorded, without waiting for the rollback. It is idempotent. After the point of no return it fails with WorkflowNoReturn.
 func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by string) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -396,11 +385,11 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 			return workflow.Cancel{By: by, Args: packed}, nil
 		}
 		if w.GetOperation().GetCancels() && packed != nil {
-			if err := r.sameSteps(w, packed); err != nil {
+			if err := r.checkSameSteps(w, packed); err != nil {
 				return nil, err
 			}
 		} else if w.GetStage() != "" && !w.GetOperation().GetCancels() {
-			// What is promised here must be possible once the present operation is taken back.
+			// Accept the request only if the cancel operation can run once the current operation has rolled back.
 			if _, err := r.kinds.operation(w, CancelOperation, packed); err != nil {
 				return nil, err
 			}
@@ -413,17 +402,17 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 	return w, err
 }
 
-// sameSteps refuses arguments with which the present operation would have other steps than those that are under way.
-func (r *Runner) sameSteps(w *workflowv1.Workflow, args *anypb.Any) error {
+// checkSameSteps rejects arguments that would change the steps of the current operation.
+func (r *Runner) checkSameSteps(w *workflowv1.Workflow, args *anypb.Any) error {
 	name := w.GetOperation().GetName()
 	op, err := r.kinds.operation(w, name, args)
 	if err == nil && !workflow.SameSteps(w.GetOperation(), op.declared()) {
-		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateWord(w.GetState()), "its operation "+name+" is under way with other steps")
+		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "operation "+name+" is in progress, and these options would change its steps")
 	}
 	return err
 }
 
-// Amend replaces the arguments of the operation of this name, if it is under way. Its steps must stay the same.
+// Amend replaces the arguments of the named operation, which must be in progress. Its steps must stay the same.
 func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -431,27 +420,26 @@ func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message)
 	}
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if w.GetOperation().GetName() != name {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateWord(w.GetState()), "its operation "+name+" is not under way")
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "operation "+name+" is not in progress")
 		}
-		if err := r.sameSteps(w, packed); err != nil {
+		if err := r.checkSameSteps(w, packed); err != nil {
 			return nil, err
 		}
 		return workflow.Amend{Operation: w.GetOperation().GetNumber(), Args: packed}, nil
 	})
 }
 
-// change applies a person's event and sees to it that somebody acts on it.
+// change applies an operator's event and runs the workflow if it then has work to do.
 func (r *Runner) change(ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error)) (*workflowv1.Workflow, error) {
 	w, err := r.journal.change(ctx, id, event)
-	if err == nil && workflow.Next(w).What != workflow.Nothing {
+	if err == nil && workflow.Next(w).Type != workflow.Nothing {
 		r.spawn(w)
 	}
 	return w, err
 }
 
-// NewID makes an id for a workflow that nobody names: the keyspace, a word, and the time, such as
-// shop.dead-primary-20261121T150405-123456.
-func NewID(keyspace, word string, now time.Time) string {
+// NewID generates a workflow ID from a keyspace, a label and the time, such as shop.dead-primary-20261121T150405-123456.
+func NewID(keyspace, label string, now time.Time) string {
 	now = now.UTC()
-	return fmt.Sprintf("%s.%s-%s-%06d", keyspace, word, now.Format("20060102T150405"), now.Nanosecond()/1000)
+	return fmt.Sprintf("%s.%s-%s-%06d", keyspace, label, now.Format("20060102T150405"), now.Nanosecond()/1000)
 }

@@ -5,46 +5,45 @@ import (
 	"sync"
 )
 
-// At is where in the work on a workflow a point lies.
+// At is the position of a failpoint relative to a step or a journal write.
 type At string
 
-// The places of points.
+// Failpoint positions.
 const (
 	BeforeWrite At = "before write"
 	AfterWrite  At = "after write"
 	BeforeDo    At = "before"
 	AfterDo     At = "after"
-	// Inside is a point that the step's own code names, by Work.Point.
+	// Inside is a point that a step declares with Work.Point.
 	Inside At = "inside"
 )
 
-// Point is a place at which a node may die. They follow from the list of steps: a step that is added has its points by itself.
+// Point is a location at which a test can crash a node. Every step gets its points automatically.
 type Point struct {
 	Workflow string
 	At       At
-	// Step is the step that is under way, if one is.
+	// Step is the name of the running step, if any.
 	Step string
 	Back bool
-	// Name is the event that is written, or the name that the step's code gave.
+	// Name is the type of the event being written, or the name passed to Work.Point.
 	Name string
 }
 
-// Seam is called at each point. An error means that the node dies there: nothing more is done or written, and the locks go as a
-// dead node's leases would. It must be safe for concurrent use.
-type Seam func(Point) error
+// Failpoint is called at each Point. Returning an error simulates a crash: the node runs and writes nothing more, and its locks are released as if their leases had expired. It must be safe for concurrent use.
+type Failpoint func(Point) error
 
-// ErrDied is what a Seam's error becomes.
-var ErrDied = errors.New("died at a point of a test")
+// ErrCrashed is returned after a Failpoint has fired.
+var ErrCrashed = errors.New("simulated crash at a failpoint")
 
-// seam is one driver's view of the Seam: once dead it stays so, whatever the step's code makes of the error.
-type seam struct {
-	fn   Seam
+// failpointState wraps the Failpoint for one driver. Once it has fired, every later point fails too, even if the step ignores the error.
+type failpointState struct {
+	fn   Failpoint
 	id   string
 	mu   sync.Mutex
 	dead bool
 }
 
-func (s *seam) at(p Point) error {
+func (s *failpointState) hit(p Point) error {
 	if s.fn == nil {
 		return nil
 	}
@@ -55,7 +54,7 @@ func (s *seam) at(p Point) error {
 		s.dead = true
 	}
 	if s.dead {
-		return ErrDied
+		return ErrCrashed
 	}
 	return nil
 }

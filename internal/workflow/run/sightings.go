@@ -9,63 +9,61 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// sightings tells by this node's clock how long ago open workflows were written last: the clock of who wrote them may be another. The zero
-// value has seen nothing; it is safe for concurrent use.
-type sightings struct {
+// idleTracker measures on the local clock how long each open workflow has been unchanged, because the writer's clock may be skewed. The zero value is ready to use. It is safe for concurrent use.
+type idleTracker struct {
 	mu sync.Mutex
-	// looked is when the last look began; zero before the first.
-	looked time.Time
-	// of are the workflows of the last look, and those that were made here since, by id.
-	of map[string]sighting
+	// lastPoll is when the last poll started, or zero before the first.
+	lastPoll time.Time
+	// writes covers the workflows of the last poll and those created locally since, by ID.
+	writes map[string]observedWrite
 }
 
-// sighting is a write of a record.
-type sighting struct {
-	// written is the record's own time of it, by which it is told from others.
+// observedWrite is the latest known write of a record.
+type observedWrite struct {
+	// written is the record's own timestamp, which identifies the write.
 	written time.Time
-	// at is when it was seen first; known says that it was not much older then.
-	at    time.Time
-	known bool
+	// firstSeen is when this node first saw the write. known is true if the write was recent at that time.
+	firstSeen time.Time
+	known     bool
 }
 
-// look takes what a look that began at now found open, and forgets all else.
-func (s *sightings) look(open []topo.WorkflowEntry, now time.Time) {
+// observePoll records the open workflows found by a poll that started at now, and drops all others.
+func (s *idleTracker) observePoll(open []topo.WorkflowEntry, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	of := make(map[string]sighting, len(open))
+	writes := make(map[string]observedWrite, len(open))
 	for _, e := range open {
 		id, written := e.Record.GetId(), e.Record.GetUpdatedAt().AsTime()
-		was, ok := s.of[id]
-		if !ok || !was.written.Equal(written) {
-			was = sighting{written: written, at: now, known: s.current(now)}
+		prev, ok := s.writes[id]
+		if !ok || !prev.written.Equal(written) {
+			prev = observedWrite{written: written, firstSeen: now, known: s.polledRecently(now)}
 		}
-		of[id] = was
+		writes[id] = prev
 	}
-	s.of, s.looked = of, now
+	s.writes, s.lastPoll = writes, now
 }
 
-// made takes a record that this node has put at now.
-func (s *sightings) made(w *workflowv1.Workflow, now time.Time) {
+// observeCreated records a workflow that this node created at now.
+func (s *idleTracker) observeCreated(w *workflowv1.Workflow, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.of == nil {
-		s.of = map[string]sighting{}
+	if s.writes == nil {
+		s.writes = map[string]observedWrite{}
 	}
-	s.of[w.GetId()] = sighting{written: w.GetUpdatedAt().AsTime(), at: now, known: true}
+	s.writes[w.GetId()] = observedWrite{written: w.GetUpdatedAt().AsTime(), firstSeen: now, known: true}
 }
 
-// idle is for how long at least nothing has happened to a workflow whose record was read after the last look; known says that it is not
-// much longer.
-func (s *sightings) idle(w *workflowv1.Workflow, now time.Time) (d time.Duration, known bool) {
+// idle returns a lower bound on how long w has been unchanged. known reports whether the bound is close to the true value. w must have been read after the last poll.
+func (s *idleTracker) idle(w *workflowv1.Workflow, now time.Time) (d time.Duration, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if was, ok := s.of[w.GetId()]; ok && was.written.Equal(w.GetUpdatedAt().AsTime()) {
-		return now.Sub(was.at), was.known
+	if prev, ok := s.writes[w.GetId()]; ok && prev.written.Equal(w.GetUpdatedAt().AsTime()) {
+		return now.Sub(prev.firstSeen), prev.known
 	}
-	return 0, s.current(now)
+	return 0, s.polledRecently(now)
 }
 
-// current says whether what the last look did not find is hardly older than now.
-func (s *sightings) current(now time.Time) bool {
-	return !s.looked.IsZero() && now.Sub(s.looked) < workflow.ClockSlack
+// polledRecently reports whether the last poll is so recent that any write it missed must be recent too.
+func (s *idleTracker) polledRecently(now time.Time) bool {
+	return !s.lastPoll.IsZero() && now.Sub(s.lastPoll) < workflow.ClockSlack
 }

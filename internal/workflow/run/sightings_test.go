@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// How long nothing has happened to a workflow is told by the own clock, whatever the record says.
-func TestSightings(t *testing.T) {
+// Idle time is measured on the local clock, regardless of the record's timestamps.
+func TestIdleTracker(t *testing.T) {
 	start := time.Unix(1_700_000_000, 0)
 	for _, skew := range []time.Duration{0, 10 * time.Minute, -10 * time.Minute} {
 		record := func(id string, written time.Duration) *workflowv1.Workflow {
@@ -24,7 +24,7 @@ func TestSightings(t *testing.T) {
 			}
 			return out
 		}
-		var s sightings
+		var s idleTracker
 		want := func(w *workflowv1.Workflow, at, idle time.Duration, known bool) {
 			t.Helper()
 			if d, k := s.idle(w, start.Add(at)); d != idle || k != known {
@@ -33,20 +33,20 @@ func TestSightings(t *testing.T) {
 		}
 		old := record("old", -time.Hour)
 		want(old, 0, 0, false)
-		s.look(entries(old), start)
-		want(old, time.Second, time.Second, false) // it may have been as it is for an hour
+		s.observePoll(entries(old), start)
+		want(old, time.Second, time.Second, false) // may have been unchanged for an hour
 		own, another := record("own", time.Second), record("another", time.Second)
-		s.made(own, start.Add(time.Second))
+		s.observeCreated(own, start.Add(time.Second))
 		want(own, 3*time.Second, 2*time.Second, true)
-		want(another, 3*time.Second, 0, true) // it was not there 3 s ago
+		want(another, 3*time.Second, 0, true) // did not exist 3s ago
 		want(another, time.Minute, 0, false)
-		s.look(entries(old, own, another), start.Add(2*time.Second))
+		s.observePoll(entries(old, own, another), start.Add(2*time.Second))
 		want(old, time.Minute, time.Minute, false)
 		want(own, time.Minute, time.Minute-time.Second, true)
 		want(another, time.Minute, time.Minute-2*time.Second, true)
 		again := record("another", 30*time.Second)
 		want(again, 3*time.Second, 0, true)
-		s.look(entries(again), start.Add(time.Minute)) // it could not be looked for long
+		s.observePoll(entries(again), start.Add(time.Minute)) // after a long gap between polls
 		want(again, 2*time.Minute, time.Minute, false)
 	}
 }

@@ -23,20 +23,20 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// suite is what must hold on any store. Each store that open makes is empty.
+// suite runs the tests that must pass on every store. open must return an empty store.
 func suite(t *testing.T, sweep workflowtest.Options, open func(t *testing.T) topo.Store) {
 	tests := []struct {
 		name string
 		test func(t *testing.T, store topo.Store)
 	}{
-		{"GoesThrough", testGoesThrough},
+		{"RunsToCompletion", testRunsToCompletion},
 		{"ClaimsExclude", testClaimsExclude},
-		{"OneOfManyBegins", testOneOfManyBegins},
+		{"ConcurrentClaims", testConcurrentClaims},
 		{"PauseAndResume", testPauseAndResume},
 		{"CancelFromAnotherNode", testCancelFromAnotherNode},
 		{"NodeStops", testNodeStops},
 		{"LockIsLost", testLockIsLost},
-		{"AnswersAreLost", testAnswersAreLost},
+		{"LostResponses", testLostResponses},
 		{"Operations", testOperations},
 		{"SavedFactsOutliveTheNode", testSavedFacts},
 	}
@@ -72,17 +72,17 @@ func TestEtcd(t *testing.T) {
 	})
 }
 
-func testGoesThrough(t *testing.T, store topo.Store) {
-	d := &diary{}
-	r, _ := node(t, topo.New(store).WithLogger(quiet), "n1", one(d.step("a"), d.step("b"), d.step("c")))
+func testRunsToCompletion(t *testing.T, store topo.Store) {
+	d := &stepLog{}
+	r, _ := node(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.step("a"), d.step("b"), d.step("c")))
 	began := time.Now()
 	w := begin(t, r)
 	if w.GetState() != pending || w.GetId() != id {
 		t.Errorf("begun %v", w)
 	}
-	w = until(t, r, done)
-	t.Logf("three steps through after %s", time.Since(began).Round(time.Microsecond))
-	wantDiary(t, d, "[a b c]")
+	w = awaitState(t, r, done)
+	t.Logf("three steps finished after %s", time.Since(began).Round(time.Microsecond))
+	wantSteps(t, d, "[a b c]")
 	if w.GetOwner().GetName() != "n1" || len(w.GetHistory()) != 1 || w.GetHistory()[0].GetEnd() != workflowv1.End_END_DONE {
 		t.Errorf("the record %v", w)
 	}
@@ -102,13 +102,13 @@ func testGoesThrough(t *testing.T, store topo.Store) {
 		t.Errorf("cancel after the end: %v", err)
 	}
 	begin(t, r) // the id is free again
-	until(t, r, done)
+	awaitState(t, r, done)
 }
 
 func testClaimsExclude(t *testing.T, store topo.Store) {
-	d := &diary{}
-	begun, going := make(chan struct{}), make(chan struct{})
-	r, _ := node(t, topo.New(store).WithLogger(quiet), "n1", one(d.blocked("a", begun, going)))
+	d := &stepLog{}
+	begun, release := make(chan struct{}), make(chan struct{})
+	r, _ := node(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.blocked("a", begun, release)))
 	begin(t, r, "shard shop/-80", "shard shop/80-")
 	<-begun
 	_, err := r.Begin(t.Context(), run.Request{ID: id, Kind: "script"})
@@ -116,22 +116,22 @@ func testClaimsExclude(t *testing.T, store topo.Store) {
 		t.Errorf("the same id: %v", err)
 	}
 	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script", Claims: []string{"shard shop/80-"}})
-	if !errcode.Has(err, errcode.WorkflowClaimed) || err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which is not over: create workflow shop.other: shard shop/80- is claimed by workflow shop.w" {
-		t.Errorf("a claim of another: %v", err)
+	if !errcode.Has(err, errcode.WorkflowConflict) || err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which is not over: create workflow shop.other: shard shop/80- is claimed by workflow shop.w" {
+		t.Errorf("conflicting claim: %v", err)
 	}
-	close(going)
-	until(t, r, done)
+	close(release)
+	awaitState(t, r, done)
 	_, err = r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Claims: []string{"shard shop/80-"}})
 	must(t, err)
 	<-begun
-	until(t, r, done)
+	awaitState(t, r, done)
 }
 
-func testOneOfManyBegins(t *testing.T, store topo.Store) {
-	d := &diary{}
+func testConcurrentClaims(t *testing.T, store topo.Store) {
+	d := &stepLog{}
 	tp := topo.New(store).WithLogger(quiet)
-	begun, going := make(chan struct{}), make(chan struct{})
-	k := one(d.blocked("a", begun, going))
+	begun, release := make(chan struct{}), make(chan struct{})
+	k := singleOp(d.blocked("a", begun, release))
 	var won atomic.Int64
 	var wg sync.WaitGroup
 	for i := range 4 {
@@ -141,7 +141,7 @@ func testOneOfManyBegins(t *testing.T, store topo.Store) {
 			switch {
 			case err == nil:
 				won.Add(1)
-			case !errcode.Has(err, errcode.WorkflowClaimed):
+			case !errcode.Has(err, errcode.WorkflowConflict):
 				t.Errorf("begin: %v", err)
 			}
 		})
@@ -151,54 +151,54 @@ func testOneOfManyBegins(t *testing.T, store topo.Store) {
 		t.Errorf("%d of four have the claim", won.Load())
 	}
 	<-begun
-	close(going)
+	close(release)
 }
 
 func testPauseAndResume(t *testing.T, store topo.Store) {
-	d := &diary{}
-	begun, going := make(chan struct{}), make(chan struct{})
+	d := &stepLog{}
+	begun, release := make(chan struct{}), make(chan struct{})
 	tp := topo.New(store).WithLogger(quiet)
-	k := one(d.step("a"), d.blocked("b", begun, going), d.step("c"))
+	k := singleOp(d.step("a"), d.blocked("b", begun, release), d.step("c"))
 	r, _ := node(t, tp, "n1", k)
 	begin(t, r)
 	<-begun
-	other, err := run.New(run.Config{Topo: tp, Owner: "n2", Kinds: []run.Kind{k}, Log: quiet}) // it only commands
+	other, err := run.New(run.Config{Topo: tp, Owner: "n2", Kinds: []run.Kind{k}, Log: quiet}) // only sends requests
 	must(t, err)
 	_, err = other.Pause(t.Context(), id)
 	must(t, err)
-	until(t, r, paused)
+	awaitState(t, r, paused)
 	waitFor(t, "the step to stop", func() bool { return d.String() == "[a b stopped]" })
-	// Paused, it holds no lock.
+	// A paused workflow holds no locks.
 	waitFor(t, "the locks", func() bool {
 		held, err := tp.HeldLocks(t.Context())
 		return err == nil && len(held) == 0
 	})
-	close(going)
+	close(release)
 	_, err = other.Resume(t.Context(), id)
 	must(t, err)
 	<-begun
-	until(t, r, done)
-	wantDiary(t, d, "[a b stopped b c]")
+	awaitState(t, r, done)
+	wantSteps(t, d, "[a b stopped b c]")
 }
 
 func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	end := time.Now().Add(patience)
+	end := time.Now().Add(waitTimeout)
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
 		if time.Now().After(end) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 		<-tick.C
 	}
 }
 
 func testCancelFromAnotherNode(t *testing.T, store topo.Store) {
-	d := &diary{}
+	d := &stepLog{}
 	begun := make(chan struct{})
 	tp := topo.New(store).WithLogger(quiet)
-	k := one(d.step("a"), d.blocked("b", begun, nil))
+	k := singleOp(d.step("a"), d.blocked("b", begun, nil))
 	r, _ := node(t, tp, "n1", k)
 	begin(t, r)
 	<-begun
@@ -207,128 +207,128 @@ func testCancelFromAnotherNode(t *testing.T, store topo.Store) {
 		_, err := other.Cancel(t.Context(), id, nil, "bob")
 		must(t, err)
 	}
-	w := until(t, r, cancelled)
-	wantDiary(t, d, "[a b stopped unb una]")
+	w := awaitState(t, r, canceled)
+	wantSteps(t, d, "[a b stopped unb una]")
 	if w.GetOwner().GetName() != "n1" {
-		t.Errorf("%s took it back", w.GetOwner().GetName())
+		t.Errorf("rolled back by %s, want n1", w.GetOwner().GetName())
 	}
 	if _, err := other.Cancel(t.Context(), id, nil, "bob"); err != nil {
-		t.Errorf("cancel of what is cancelled: %v", err)
+		t.Errorf("cancel of a canceled workflow: %v", err)
 	}
 }
 
-// A node that is stopped in the middle of a step leaves the rest to another, at once.
+// If a node shuts down during a step, another node takes over immediately.
 func testNodeStops(t *testing.T, store topo.Store) {
-	d := &diary{}
-	begun, going := make(chan struct{}), make(chan struct{})
+	d := &stepLog{}
+	begun, release := make(chan struct{}), make(chan struct{})
 	tp := topo.New(store).WithLogger(quiet)
-	k := one(d.step("a"), d.blocked("b", begun, going))
+	k := singleOp(d.step("a"), d.blocked("b", begun, release))
 	first, stop := node(t, tp, "n1", k)
 	begin(t, first)
 	<-begun
 	second, _ := node(t, tp, "n2", k)
 	stop()
 	<-begun
-	close(going)
-	w := until(t, second, done)
-	wantDiary(t, d, "[a b stopped b]")
+	close(release)
+	w := awaitState(t, second, done)
+	wantSteps(t, d, "[a b stopped b]")
 	if w.GetOwner().GetName() != "n2" || w.GetOwner().GetTakeovers() != 2 {
 		t.Errorf("owner %v", w.GetOwner())
 	}
 }
 
-// An owner that loses its lock without knowing it can write nothing more, whatever its step's code goes on doing.
+// An owner that has lost its lock unnoticed cannot write to the journal, even if its step keeps running.
 func testLockIsLost(t *testing.T, store topo.Store) {
-	d := &diary{}
+	d := &stepLog{}
 	tp := topo.New(store).WithLogger(quiet)
-	begun, going := make(chan struct{}, 2), make(chan struct{})
-	deaf := d.step("a")
-	deaf.Do = func(context.Context, *run.Work) error { // it heeds nobody
+	begun, release := make(chan struct{}, 2), make(chan struct{})
+	uncancelable := d.step("a")
+	uncancelable.Do = func(context.Context, *run.Work) error { // ignores its context
 		begun <- struct{}{}
-		<-going
+		<-release
 		d.add("a")
 		return nil
 	}
-	first, _ := node(t, tp, "n1", one(deaf, d.step("b")))
+	first, _ := node(t, tp, "n1", singleOp(uncancelable, d.step("b")))
 	begin(t, first)
 	<-begun
 	_, err := store.Txn(t.Context(), nil, []topo.Op{{Key: "locks/workflows/" + id, Delete: true}})
 	must(t, err)
-	second, _ := node(t, tp, "n2", one(d.step("a"), d.step("b")))
-	w := until(t, second, done)
-	wantDiary(t, d, "[a b]")
-	close(going)
-	waitFor(t, "the deaf step", func() bool { return d.String() == "[a b a]" })
+	second, _ := node(t, tp, "n2", singleOp(d.step("a"), d.step("b")))
+	w := awaitState(t, second, done)
+	wantSteps(t, d, "[a b]")
+	close(release)
+	waitFor(t, "the uncancelable step", func() bool { return d.String() == "[a b a]" })
 	now, err := second.Journal().Get(t.Context(), id)
 	must(t, err)
 	if now.GetUpdatedAt().AsTime() != w.GetUpdatedAt().AsTime() || now.GetOwner().GetName() != "n2" {
-		t.Errorf("the lost owner wrote: %v", now)
+		t.Errorf("the former owner wrote: %v", now)
 	}
 }
 
-// faulty is a store whose writes of open workflows lose their answers in turn: before they happen, and after.
-type faulty struct {
+// lossyStore fails two of every three workflow writes: one before it commits and one after.
+type lossyStore struct {
 	topo.Store
 	n atomic.Int64
 }
 
-var errLost = errors.New("the connection was lost")
+var errLocksLost = errors.New("the connection was lost")
 
-func (f *faulty) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+func (f *lossyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if len(cmps) < 2 {
-		return f.Store.Txn(ctx, cmps, ops) // that of a lock
+		return f.Store.Txn(ctx, cmps, ops) // a lock transaction
 	}
 	switch f.n.Add(1) % 3 {
 	case 1:
-		return 0, errLost
+		return 0, errLocksLost
 	case 2:
 		if _, err := f.Store.Txn(ctx, cmps, ops); err != nil {
 			return 0, err
 		}
-		return 0, errLost
+		return 0, errLocksLost
 	}
 	return f.Store.Txn(ctx, cmps, ops)
 }
 
-func testAnswersAreLost(t *testing.T, store topo.Store) {
-	d := &diary{}
-	f := &faulty{Store: store}
-	r, _ := node(t, topo.New(f).WithLogger(quiet), "n1", one(d.step("a"), d.step("b"), d.step("c"), d.step("d"), d.step("e")))
+func testLostResponses(t *testing.T, store topo.Store) {
+	d := &stepLog{}
+	f := &lossyStore{Store: store}
+	r, _ := node(t, topo.New(f).WithLogger(quiet), "n1", singleOp(d.step("a"), d.step("b"), d.step("c"), d.step("d"), d.step("e")))
 	begin(t, r)
-	w := until(t, r, done)
-	wantDiary(t, d, "[a b c d e]") // each once, although nearly no write was answered
+	w := awaitState(t, r, done)
+	wantSteps(t, d, "[a b c d e]") // each step runs once despite the lost responses
 	for _, s := range w.GetOperation().GetSteps() {
 		if s.GetAttempts() != 1 {
 			t.Errorf("%s was begun %d times", s.GetName(), s.GetAttempts())
 		}
 	}
-	begin(t, r) // its first answer is lost as well
-	until(t, r, done)
-	wantDiary(t, d, "[a b c d e a b c d e]")
+	begin(t, r) // the response to the create is lost too
+	awaitState(t, r, done)
+	wantSteps(t, d, "[a b c d e a b c d e]")
 	if f.n.Load() < 18 {
 		t.Errorf("only %d writes met the fault", f.n.Load())
 	}
 }
 
-// Operations follow one another; a cancel in the middle of the second takes that back, and then the first by the kind's own cancel.
+// A cancel during the second operation rolls it back and then undoes the first through the kind's cancel operation.
 func testOperations(t *testing.T, store topo.Store) {
-	d := &diary{}
+	d := &stepLog{}
 	begun := make(chan struct{})
 	k := script{
-		"create":            {Then: "created", Steps: []run.Step{d.step("table"), d.step("stream")}},
-		"switch":            {Then: "switched", Locks: []string{"shards/shop/-80", "shards/shop/80-"}, Steps: []run.Step{d.step("fence"), d.blocked("reach", begun, nil)}},
+		"create":            {NextStage: "created", Steps: []run.Step{d.step("table"), d.step("stream")}},
+		"switch":            {NextStage: "switched", Locks: []string{"shards/shop/-80", "shards/shop/80-"}, Steps: []run.Step{d.step("fence"), d.blocked("reach", begun, nil)}},
 		run.CancelOperation: {Cancels: true, Steps: []run.Step{d.step("drop")}},
 	}
 	tp := topo.New(store).WithLogger(quiet)
 	r, _ := node(t, tp, "n1", k)
 	_, err := r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Operation: "create"})
 	must(t, err)
-	w := until(t, r, resting)
+	w := awaitState(t, r, idle)
 	if w.GetStage() != "created" {
-		t.Errorf("it rests in %q", w.GetStage())
+		t.Errorf("idle in stage %q", w.GetStage())
 	}
 	if _, err := r.Pause(t.Context(), id); !errcode.Has(err, errcode.WorkflowRefused) {
-		t.Errorf("pause of what rests: %v", err)
+		t.Errorf("pause while idle: %v", err)
 	}
 	_, err = r.Operate(t.Context(), id, "switch", nil, "ann", 0)
 	must(t, err)
@@ -336,7 +336,7 @@ func testOperations(t *testing.T, store topo.Store) {
 	without, err := run.New(run.Config{Topo: tp, Owner: "n2", Log: quiet, Kinds: []run.Kind{script{}}})
 	must(t, err)
 	if _, err := without.Cancel(t.Context(), id, nil, "ann"); err == nil || err.Error() != "no such operation" {
-		t.Errorf("a cancel that could not be kept: %v", err)
+		t.Errorf("cancel without a cancel operation: %v", err)
 	}
 	if _, err := r.Operate(t.Context(), id, "switch", nil, "ann", 0); !errcode.Has(err, errcode.WorkflowRefused) {
 		t.Errorf("a second operation: %v", err)
@@ -348,8 +348,8 @@ func testOperations(t *testing.T, store topo.Store) {
 	}
 	_, err = r.Cancel(t.Context(), id, nil, "ann")
 	must(t, err)
-	w = until(t, r, cancelled)
-	wantDiary(t, d, "[table stream fence reach stopped unreach unfence drop]")
+	w = awaitState(t, r, canceled)
+	wantSteps(t, d, "[table stream fence reach stopped unreach unfence drop]")
 	var ends []string
 	for _, e := range w.GetHistory() {
 		ends = append(ends, e.GetName()+" "+e.GetEnd().String())
@@ -361,7 +361,7 @@ func testOperations(t *testing.T, store topo.Store) {
 
 func testSavedFacts(t *testing.T, store topo.Store) {
 	tp := topo.New(store).WithLogger(quiet)
-	d := &diary{}
+	d := &stepLog{}
 	begun := make(chan struct{})
 	step := d.step("a")
 	step.Do = func(ctx context.Context, w *run.Work) error {
@@ -379,16 +379,16 @@ func testSavedFacts(t *testing.T, store topo.Store) {
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}
-	first, stop := node(t, tp, "n1", one(step))
+	first, stop := node(t, tp, "n1", singleOp(step))
 	begin(t, first)
 	<-begun
 	stop()
-	second, _ := node(t, tp, "n2", one(step))
-	until(t, second, done)
-	wantDiary(t, d, "[made 3 before]")
+	second, _ := node(t, tp, "n2", singleOp(step))
+	awaitState(t, second, done)
+	wantSteps(t, d, "[made 3 before]")
 }
 
-// swapTrial is a world whose point of no return is a write into the topology itself, under the fence of the locks.
+// swapTrial returns a trial whose point of no return is a topology write fenced by the operation's locks.
 func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workflowtest.Trial {
 	tp := topo.New(store).WithLogger(quiet)
 	get := func(ctx context.Context, key string) (string, error) {
@@ -414,7 +414,7 @@ func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workfl
 		return func(ctx context.Context, _ *run.Work) fact.Truth {
 			now, err := get(ctx, key)
 			if err != nil {
-				return fact.Unknown // a step that is stopped once it has happened, for instance
+				return fact.Unknown // for example, canceled after taking effect
 			}
 			return fact.Of(now == value)
 		}
@@ -425,7 +425,7 @@ func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workfl
 	swap := run.Step{Step: step("swap", true), Do: set("world/record", "new"), Done: is("world/record", "new")}
 	swap.NoReturn = "the record names the new one"
 	vary(&swap)
-	k := one(
+	k := singleOp(
 		run.Step{Step: step("mark", false), Do: set("world/mark", "here"), Undo: set("world/mark", "absent"), Done: is("world/mark", "here")},
 		run.Step{Step: step("fence", true), Do: set("world/fence", "up"), Undo: set("world/fence", "absent")},
 		swap,
@@ -452,8 +452,7 @@ func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workfl
 	}
 }
 
-// BenchmarkEtcd says what the journal adds to an operation of ten steps that do nothing, on an etcd that syncs to disk: from the
-// request until the end is seen.
+// BenchmarkEtcd measures the journal's overhead for an operation of ten empty steps, from the request until completion is observed. etcd syncs to disk.
 func BenchmarkEtcd(b *testing.B) {
 	cfg := embed.DefaultConfig()
 	cfg.DataDir = filepath.Join(b.TempDir(), "topo")
@@ -468,13 +467,13 @@ func BenchmarkEtcd(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer store.Close()
-	d := &diary{}
+	d := &stepLog{}
 	const steps = 10
 	var list []run.Step
 	for i := range steps {
 		list = append(list, d.step(fmt.Sprint("s", i)))
 	}
-	r, stop := node(b, topo.New(store).WithLogger(quiet), "n1", one(list...))
+	r, stop := node(b, topo.New(store).WithLogger(quiet), "n1", singleOp(list...))
 	defer stop()
 	var hot time.Duration
 	for b.Loop() {

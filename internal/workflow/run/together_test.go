@@ -12,11 +12,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 )
 
-const togetherKey = "world/record"
+const combinedKey = "world/record"
 
-// recorded is a step that writes itself into the diary when it is done by Do, and into the topology in both ways.
-func recorded(d *diary, store topo.Store, write func(context.Context, *run.Work) (topo.Change, error)) run.Step {
-	op := topo.Op{Key: togetherKey, Value: []byte("new")}
+// topoStep returns a step that writes a topology key through either Do or Write. Only Do adds to the step log.
+func topoStep(d *stepLog, store topo.Store, write func(context.Context, *run.Work) (topo.Change, error)) run.Step {
+	op := topo.Op{Key: combinedKey, Value: []byte("new")}
 	s := d.step("swap")
 	s.NoReturn, s.Undo, s.Urgent = "it is written", nil, true
 	s.Do = func(ctx context.Context, w *run.Work) error {
@@ -25,16 +25,16 @@ func recorded(d *diary, store topo.Store, write func(context.Context, *run.Work)
 		return err
 	}
 	s.Done = func(ctx context.Context, _ *run.Work) fact.Truth {
-		_, err := store.Get(ctx, togetherKey)
+		_, err := store.Get(ctx, combinedKey)
 		return fact.Of(err == nil)
 	}
 	s.Write = write
 	return s
 }
 
-// A change of the topology is made by the write of the journal that says that it is made; by the step's code if it cannot be.
-func TestWrittenTogether(t *testing.T) {
-	change := topo.Change{Do: []topo.Op{{Key: togetherKey, Value: []byte("new")}}}
+// A step's topology change is committed together with its journal entry, with Do as the fallback.
+func TestCombinedWrite(t *testing.T) {
+	change := topo.Change{Do: []topo.Op{{Key: combinedKey, Value: []byte("new")}}}
 	for _, tt := range []struct {
 		name  string
 		write func(context.Context, *run.Work) (topo.Change, error)
@@ -50,12 +50,12 @@ func TestWrittenTogether(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			store := mem.New()
 			defer store.Close()
-			d := &diary{}
-			r, stop := node(t, topo.New(store).WithLogger(quiet), "n1", one(d.step("a"), recorded(d, store, tt.write), d.step("c")))
+			d := &stepLog{}
+			r, stop := node(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.step("a"), topoStep(d, store, tt.write), d.step("c")))
 			defer stop()
 			begin(t, r)
-			w := until(t, r, done)
-			wantDiary(t, d, tt.want)
+			w := awaitState(t, r, done)
+			wantSteps(t, d, tt.want)
 			if w.GetOperation().GetSteps()[1].GetAttempts() != 1 {
 				t.Errorf("the record is %v", w)
 			}
@@ -66,14 +66,14 @@ func TestWrittenTogether(t *testing.T) {
 	}
 }
 
-// A node that dies around such a write leaves the step done and recorded, or neither.
-func TestWrittenTogetherSweep(t *testing.T) {
+// A crash around a combined write leaves the step both performed and recorded, or neither.
+func TestCombinedWriteSweep(t *testing.T) {
 	workflowtest.Sweep(t, workflowtest.Options{Random: 10}, func(t *testing.T) workflowtest.Trial {
 		store := mem.New()
 		t.Cleanup(func() { store.Close() })
 		return swapTrial(t, store, func(swap *run.Step) {
 			swap.Write = func(context.Context, *run.Work) (topo.Change, error) {
-				return topo.Change{Do: []topo.Op{{Key: togetherKey, Value: []byte("new")}}}, nil
+				return topo.Change{Do: []topo.Op{{Key: combinedKey, Value: []byte("new")}}}, nil
 			}
 		})
 	})

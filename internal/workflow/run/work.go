@@ -16,21 +16,20 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// Work is what a step's code gets: what is known, a place for what it finds out, and the means to act. It is safe for concurrent
-// use until the step's code returns.
+// Work gives a step access to the workflow's spec and facts, and records the step's results. It is safe for concurrent use until the step returns.
 type Work struct {
-	// what stood in the record when the step was begun
+	// record is the workflow as it was when the step began.
 	record *workflowv1.Workflow
 	fence  []topo.Cmp
 	dry    bool
 	point  func(name string) error
 	save   func(ctx context.Context, facts workflow.Facts) error
 
-	mu    sync.Mutex
-	facts workflow.Facts // those of the record with those that were set
-	set   workflow.Facts
-	parts []*workflowv1.Part
-	why   *workflowv1.Evidence
+	mu       sync.Mutex
+	facts    workflow.Facts // the record's facts merged with set
+	set      workflow.Facts
+	parts    []*workflowv1.Part
+	evidence *workflowv1.Evidence
 }
 
 func newWork(record *workflowv1.Workflow) *Work {
@@ -39,40 +38,39 @@ func newWork(record *workflowv1.Workflow) *Work {
 	return &Work{record: record, facts: facts, set: workflow.Facts{}, point: func(string) error { return nil }}
 }
 
-// ID is the workflow's.
+// ID returns the workflow ID.
 func (w *Work) ID() string { return w.record.GetId() }
 
-// Attempt counts the performances of this step in its present direction, from 1. In the first one nothing can have come between this
-// step and the one before: the same node has held the locks all the time.
+// Attempt returns the number of this attempt in the current direction, starting at 1. On the first attempt, the same node has held the locks continuously since the previous step.
 func (w *Work) Attempt() int {
-	if next := workflow.Next(w.record); next.What == workflow.ToPerform {
+	if next := workflow.Next(w.record); next.Type == workflow.ToPerform {
 		return int(next.Run.Attempt)
 	}
 	return 1 // a dry run
 }
 
-// Spec reads what was asked for into m.
+// Spec unmarshals the workflow's spec into m.
 func (w *Work) Spec(m proto.Message) error {
 	if err := w.record.GetSpec().UnmarshalTo(m); err != nil {
-		return NeverHeals(fmt.Errorf("workflow %s: its spec cannot be read: %w", w.ID(), err))
+		return Permanent(fmt.Errorf("workflow %s: decode spec: %w", w.ID(), err))
 	}
 	return nil
 }
 
-// Args reads the operation's arguments into m; without any it leaves m as it is.
+// Args unmarshals the operation's arguments into m. If there are none, m is unchanged.
 func (w *Work) Args(m proto.Message) error {
 	args := w.record.GetOperation().GetArgs()
 	if args == nil {
 		return nil
 	}
 	if err := args.UnmarshalTo(m); err != nil {
-		return NeverHeals(fmt.Errorf("workflow %s: the arguments of %s cannot be read: %w", w.ID(), w.record.GetOperation().GetName(), err))
+		return Permanent(fmt.Errorf("workflow %s: decode arguments of %s: %w", w.ID(), w.record.GetOperation().GetName(), err))
 	}
 	return nil
 }
 
-// Cancelling reads into m the arguments of the cancel that is under way, or that a person has asked for while something else is taken back; false if there is none.
-func (w *Work) Cancelling(m proto.Message) (bool, error) {
+// CancelArgs unmarshals into m the arguments of the running cancel operation, or of a cancel request that is rolling back another operation. It returns false if the workflow is not being canceled.
+func (w *Work) CancelArgs(m proto.Message) (bool, error) {
 	if w.record.GetOperation().GetCancels() {
 		return true, w.Args(m)
 	}
@@ -81,26 +79,24 @@ func (w *Work) Cancelling(m proto.Message) (bool, error) {
 		return c != nil, nil
 	}
 	if err := c.GetArgs().UnmarshalTo(m); err != nil {
-		return true, NeverHeals(fmt.Errorf("workflow %s: the arguments of its cancel cannot be read: %w", w.ID(), err))
+		return true, Permanent(fmt.Errorf("workflow %s: decode cancel arguments: %w", w.ID(), err))
 	}
 	return true, nil
 }
 
-// Facts returns what earlier steps and this one have left; the map belongs to the caller, its values do not.
+// Facts returns the facts set by this and earlier steps. The caller may modify the map but not its values.
 func (w *Work) Facts() workflow.Facts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.facts)
 }
 
-// Set leaves a fact for later steps, and for Undo. It is recorded when the step has ended or been stopped, but lost if this node dies
-// before that: what Undo can't do without belongs into a step before, or wants Save. Nil takes a fact away. The error says that it is
-// too long; it never heals.
+// Set stores a fact for later steps and for Undo; nil deletes it. The fact is persisted when the step returns or is stopped, and lost if the node crashes first. Set facts that Undo depends on in an earlier step, or call Save. Set returns a permanent error if the fact is too large.
 func (w *Work) Set(name string, v *workflowv1.Value) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := workflow.CheckFacts(w.facts, workflow.Facts{name: v}); err != nil {
-		return NeverHeals(fmt.Errorf("the fact %q: %w", name, err))
+		return Permanent(fmt.Errorf("set fact %q: %w", name, err))
 	}
 	w.set[name] = v
 	if w.facts[name] = v; v == nil {
@@ -109,7 +105,7 @@ func (w *Work) Set(name string, v *workflowv1.Value) error {
 	return nil
 }
 
-// Save records the facts that were set so far, so that they outlive this node. It costs a write of the topology.
+// Save persists the facts set so far, so that they survive a crash. It costs one topology write.
 func (w *Work) Save(ctx context.Context) error {
 	w.mu.Lock()
 	set := maps.Clone(w.set)
@@ -120,33 +116,30 @@ func (w *Work) Save(ctx context.Context) error {
 	return w.save(ctx, set)
 }
 
-// Dry says that nothing may be changed: the steps are only listed. Act and Each heed it by themselves.
+// Dry reports whether this is a dry run, in which the step must change nothing. Act and Each check this themselves.
 func (w *Work) Dry() bool { return w.dry }
 
-// Fence are comparisons that hold only while this node may act. A step adds them to its own transactions on the topology.
+// Fence returns comparisons that succeed only while this node holds the operation's locks. A step adds them to its own topology transactions.
 func (w *Work) Fence() []topo.Cmp { return append([]topo.Cmp(nil), w.fence...) }
 
-// Point names a place in the step's code at which tests may let the node die; the error must then be returned at once. In
-// production it is nil.
+// Point declares a failpoint inside a step. The step must return a non-nil result immediately. In production the result is always nil.
 func (w *Work) Point(name string) error { return w.point(name) }
 
-// Note writes down something about a target that needs no action.
+// Note records a remark about a target without acting on it.
 func (w *Work) Note(target, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.parts = append(w.parts, &workflowv1.Part{Target: &target, Detail: &detail})
 }
 
-// Explain replaces the evidence by which the workflow was begun, once a step knows more: what was decided now, what was unknown, and
-// why not otherwise. It is recorded when the step has ended, also when it failed. What there is no room for is left out.
+// Explain replaces the workflow's evidence with a step's newer decision, unknown facts and rejected alternatives. The evidence is persisted when the step returns, even with an error, and is truncated if it is too large.
 func (w *Work) Explain(e *workflowv1.Evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.why = proto.Clone(e).(*workflowv1.Evidence)
+	w.evidence = proto.Clone(e).(*workflowv1.Evidence)
 }
 
-// Act does one thing that changes the world, and writes down what came of it. A dry run only writes it down. The error of fn comes
-// back with the target's name.
+// Act calls fn to change one target and records the result. A dry run only records the intended action. The returned error is prefixed with the target.
 func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx context.Context) error) error {
 	part := &workflowv1.Part{Target: &target, Detail: &detail}
 	w.mu.Lock()
@@ -167,18 +160,17 @@ func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx conte
 	return nil
 }
 
-// Enough says when an action on several targets has been done well enough.
-type Enough struct {
-	// Count is how many targets must succeed; zero is all.
+// Quorum defines when an action on several targets has succeeded.
+type Quorum struct {
+	// Count is the number of targets that must succeed. Zero means all.
 	Count int
-	// Grace is how long the others get after that before their contexts end.
+	// Grace is how long the remaining targets may continue before their contexts are canceled.
 	Grace time.Duration
 }
 
-// Each acts on all targets at the same time and returns when all have ended. It fails if fewer have succeeded than are enough. One
-// slow target holds nobody up for longer than Enough.Grace, if its fn heeds its context.
-func (w *Work) Each(ctx context.Context, targets []string, enough Enough, detail string, fn func(ctx context.Context, target string) error) error {
-	need := enough.Count
+// Each acts on all targets concurrently and waits for all calls to return. It fails if the quorum is not reached. Once it is reached, a slow target adds at most Quorum.Grace, provided that fn honors its context.
+func (w *Work) Each(ctx context.Context, targets []string, quorum Quorum, detail string, fn func(ctx context.Context, target string) error) error {
+	need := quorum.Count
 	if need <= 0 {
 		need = len(targets)
 	}
@@ -187,7 +179,7 @@ func (w *Work) Each(ctx context.Context, targets []string, enough Enough, detail
 	results := make(chan error, len(targets))
 	for _, target := range targets {
 		go func() {
-			// A panic here would end the node, and then the one that takes over.
+			// An unrecovered panic would crash this node and then the node that takes over.
 			defer func() {
 				if p := recover(); p != nil {
 					results <- panicError(p)
@@ -198,13 +190,13 @@ func (w *Work) Each(ctx context.Context, targets []string, enough Enough, detail
 	}
 	var grace <-chan time.Time
 	var errs []error
-	for done, well := 0, 0; done < len(targets); {
+	for done, succeeded := 0, 0; done < len(targets); {
 		select {
 		case err := <-results:
 			if done++; err != nil {
 				errs = append(errs, err)
-			} else if well++; well == need && done < len(targets) {
-				timer := time.NewTimer(enough.Grace)
+			} else if succeeded++; succeeded == need && done < len(targets) {
+				timer := time.NewTimer(quorum.Grace)
 				defer timer.Stop()
 				grace = timer.C
 			}
@@ -212,18 +204,17 @@ func (w *Work) Each(ctx context.Context, targets []string, enough Enough, detail
 			cancel()
 		}
 	}
-	if well := len(targets) - len(errs); well < need {
-		return fmt.Errorf("%d of %d succeeded, and %d are needed: %w", well, len(targets), need, errors.Join(errs...))
+	if succeeded := len(targets) - len(errs); succeeded < need {
+		return fmt.Errorf("%d of %d targets succeeded, %d required: %w", succeeded, len(targets), need, errors.Join(errs...))
 	}
 	return nil
 }
 
-// learnt puts into an outcome what was set, what was done to single targets, and why. Goroutines that the step's code left behind
-// change nothing of that any more.
-func (w *Work) learnt(out *workflow.Outcome) {
+// fillOutcome copies the facts, per-target results and evidence into out. Goroutines that outlive the step cannot modify the copies.
+func (w *Work) fillOutcome(out *workflow.Outcome) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	out.Facts, out.Evidence = maps.Clone(w.set), w.why
+	out.Facts, out.Evidence = maps.Clone(w.set), w.evidence
 	out.Parts = make([]*workflowv1.Part, len(w.parts))
 	for i, p := range w.parts {
 		out.Parts[i] = proto.Clone(p).(*workflowv1.Part)

@@ -14,32 +14,32 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// play is one trial under way.
-type play struct {
-	t     *testing.T
-	sweep *sweep
-	trial Trial
-	wish  wish
-	id    string
-	out   outcome
+// trialRun is one execution of a trial.
+type trialRun struct {
+	t        *testing.T
+	sweep    *sweep
+	trial    Trial
+	scenario scenario
+	id       string
+	out      outcome
 
-	mu     sync.Mutex
-	hurt   bool // the fault has been injected
-	failed bool // and the failure is recorded: the fault is over
-	asked  bool // the cancel has been asked for
-	runner *run.Runner
-	passed int // points that the present node has come by
+	mu         sync.Mutex
+	injected   bool // the fault has been injected
+	failed     bool // the failure is recorded; stop injecting
+	cancelSent bool // Cancel has been called
+	runner     *run.Runner
+	passed     int // points passed by the current node
 }
 
-// node lets one node work until the workflow comes to rest or the node dies.
-func (p *play) node(ctx context.Context, n int) {
+// runNode runs one node until the workflow has nothing to do or the node crashes.
+func (p *trialRun) runNode(ctx context.Context, n int) {
 	p.t.Helper()
 	dead := make(chan struct{})
-	// A person goes on wanting things when the node is gone: ctx is the trial's.
-	person := ctx
-	seam := func(point run.Point) error { return p.point(person, n, dead, point) }
+	// Operator requests must outlive the node, so they use the trial's context.
+	operatorCtx := ctx
+	failpoint := func(point run.Point) error { return p.point(operatorCtx, n, dead, point) }
 	ctx, cancel := context.WithCancel(ctx)
-	r := p.sweep.runner(p.t, p.trial, &spy{Kind: p.trial.Kind(), play: p}, fmt.Sprint("node", n), seam)
+	r := p.sweep.runner(p.t, p.trial, &checkedKind{Kind: p.trial.Kind(), trial: p}, fmt.Sprint("node", n), failpoint)
 	p.mu.Lock()
 	p.runner, p.passed = r, 0
 	p.mu.Unlock()
@@ -55,7 +55,7 @@ func (p *play) node(ctx context.Context, n int) {
 	if p.id == "" {
 		id, err := p.trial.Start(ctx, r)
 		if err != nil {
-			p.t.Fatalf("%+v: the operation was refused: %v", p.wish, err)
+			p.t.Fatalf("%+v: the operation was refused: %v", p.scenario, err)
 		}
 		p.id = id
 	}
@@ -71,9 +71,9 @@ func (p *play) node(ctx context.Context, n int) {
 	resumed := false
 	w, err := r.Journal().Follow(watch, p.id, func(w *workflowv1.Workflow) bool {
 		if w.GetState() != workflowv1.State_STATE_WAITING || resumed {
-			return workflow.Next(w).What == workflow.Nothing
+			return workflow.Next(w).Type == workflow.Nothing
 		}
-		resumed = true // a person cures the cause, which was there once only, and resumes
+		resumed = true // the fault was transient, so resume as an operator would
 		if _, err := r.Resume(ctx, p.id); err != nil {
 			p.t.Errorf("resume: %v", err)
 		}
@@ -83,11 +83,11 @@ func (p *play) node(ctx context.Context, n int) {
 	case err == nil:
 		p.out.record = &recordView{w}
 	case !p.isDead(dead):
-		p.t.Fatalf("%+v: it did not come to an end: %v; the last record is %v", p.wish, err, w)
+		p.t.Fatalf("%+v: workflow did not finish: %v; last record: %v", p.scenario, err, w)
 	}
 }
 
-func (p *play) isDead(dead <-chan struct{}) bool {
+func (p *trialRun) isDead(dead <-chan struct{}) bool {
 	select {
 	case <-dead:
 		return true
@@ -96,60 +96,60 @@ func (p *play) isDead(dead <-chan struct{}) bool {
 	}
 }
 
-// point is the seam: it counts, cancels where that is wished, and says when the first node dies. Once dead a node stays dead.
-func (p *play) point(ctx context.Context, n int, dead chan struct{}, point run.Point) error {
+// point is the failpoint callback. It counts points and cancels the workflow or crashes the node as the scenario specifies. A crashed node stays down.
+func (p *trialRun) point(ctx context.Context, n int, dead chan struct{}, point run.Point) error {
 	if p.isDead(dead) {
-		return run.ErrDied
+		return run.ErrCrashed
 	}
 	p.mu.Lock()
-	ask := point.At == run.BeforeDo && point.Step == p.wish.cancelAt && !point.Back && !p.asked
-	p.asked = p.asked || ask
-	p.failed = p.failed || p.hurt && point.At == run.AfterWrite && point.Name == "workflow.Outcome"
+	sendCancel := point.At == run.BeforeDo && point.Step == p.scenario.cancelAt && !point.Back && !p.cancelSent
+	p.cancelSent = p.cancelSent || sendCancel
+	p.failed = p.failed || p.injected && point.At == run.AfterWrite && point.Name == "workflow.Outcome"
 	r, id := p.runner, point.Workflow
 	if n == 1 {
 		p.out.points = append(p.out.points, point)
 	}
 	p.passed++
-	die := n <= len(p.wish.dieAt) && p.wish.dieAt[n-1] == p.passed
-	disturb := n == 1 && p.wish.disturbAt == p.passed
+	crash := n <= len(p.scenario.crashAt) && p.scenario.crashAt[n-1] == p.passed
+	disturb := n == 1 && p.scenario.disturbAt == p.passed
 	p.mu.Unlock()
 	if disturb {
-		p.trial.Disturb[p.wish.by].Do()
+		p.trial.Disturb[p.scenario.disturbance].Do()
 	}
-	if ask {
-		for range 2 { // the second time nothing is left to be done
-			_, p.out.cancelErr = r.Cancel(ctx, id, nil, "a person")
+	if sendCancel {
+		for range 2 { // the second call must be a no-op
+			_, p.out.cancelErr = r.Cancel(ctx, id, nil, "an operator")
 		}
 	}
-	if die {
+	if crash {
 		close(dead)
-		return run.ErrDied
+		return run.ErrCrashed
 	}
 	return nil
 }
 
-// fault says whether this performance of a step is to fail, before it happens or after.
-func (p *play) fault(step string, after bool) error {
+// fault returns the error to inject before or after this attempt of a step, or nil.
+func (p *trialRun) fault(step string, after bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.failed || step != p.wish.failAt || after != p.wish.after {
+	if p.failed || step != p.scenario.failAt || after != p.scenario.after {
 		return nil
 	}
-	p.hurt = true
-	if p.wish.hopeless {
-		return run.NeverHeals(errInjected)
+	p.injected = true
+	if p.scenario.permanent {
+		return run.Permanent(errInjected)
 	}
 	return errInjected
 }
 
-// spy is a kind whose steps are watched: what a step reports must be what its own check finds in the world.
-type spy struct {
+// checkedKind wraps a kind and verifies that each step's result agrees with its Done check.
+type checkedKind struct {
 	run.Kind
-	play *play
+	trial *trialRun
 }
 
 // Operation implements run.Kind.
-func (s *spy) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+func (s *checkedKind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
 	op, err := s.Kind.Operation(w, name, args)
 	if err != nil {
 		return op, err
@@ -166,31 +166,31 @@ func (s *spy) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	return op, nil
 }
 
-func (s *spy) do(step run.Step) func(context.Context, *run.Work) error {
+func (s *checkedKind) do(step run.Step) func(context.Context, *run.Work) error {
 	return func(ctx context.Context, w *run.Work) error {
 		if w.Dry() {
 			return step.Do(ctx, w)
 		}
-		if err := s.play.fault(step.Name, false); err != nil {
+		if err := s.trial.fault(step.Name, false); err != nil {
 			return err
 		}
 		if err := step.Do(ctx, w); err != nil {
 			return err
 		}
 		if step.Done != nil && step.Done(ctx, w) == fact.False {
-			s.play.t.Errorf("step %q says that it is done, and its check says that it is not", step.Name)
+			s.trial.t.Errorf("step %q succeeded, but its Done check returns false", step.Name)
 		}
-		return s.play.fault(step.Name, true)
+		return s.trial.fault(step.Name, true)
 	}
 }
 
-func (s *spy) undo(step run.Step) func(context.Context, *run.Work) error {
+func (s *checkedKind) undo(step run.Step) func(context.Context, *run.Work) error {
 	return func(ctx context.Context, w *run.Work) error {
 		if err := step.Undo(ctx, w); err != nil {
 			return err
 		}
 		if step.Done != nil && step.Done(ctx, w) == fact.True {
-			s.play.t.Errorf("step %q says that it is taken back, and its check says that it stands", step.Name)
+			s.trial.t.Errorf("step %q was undone, but its Done check returns true", step.Name)
 		}
 		return nil
 	}

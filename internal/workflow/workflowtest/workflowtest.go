@@ -1,8 +1,6 @@
-// Package workflowtest kills control nodes: given a kind of workflow and a world, it lets the node die at every point of an operation,
-// forwards and on the way back, lets another take over, and checks that in the end everything has happened or nothing has. The
-// points follow from the list of steps, so a new step is tested by itself.
+// Package workflowtest tests that a kind of workflow is crash-safe. It crashes the control node at every failpoint of an operation and of its rollback, lets another node take over, and checks that the operation took effect completely or not at all. Failpoints are derived from the steps, so new steps are covered automatically.
 //
-// It knows nothing of what the steps do: the world is compared by a text that describes it. It is for tests only.
+// The system under test is compared only through the string that Trial.State returns.
 package workflowtest
 
 import (
@@ -24,88 +22,88 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Trial is one fresh world with an operation to be performed in it.
+// Trial is a fresh test environment and an operation to run in it.
 type Trial struct {
 	Topo *topo.Topo
-	// Kind makes the kind as a node has it: nothing but the world and the topology may outlive a node.
+	// Kind creates the kind for one node. Only the environment and the topology may outlive a node.
 	Kind func() run.Kind
-	// Start begins the operation through a runner and returns the workflow's id.
+	// Start starts the operation on r and returns the workflow ID.
 	Start func(ctx context.Context, r *run.Runner) (id string, err error)
-	// DryRun walks the same operation without doing anything; nil if that is not to be tested.
+	// DryRun runs the same operation in dry-run mode. If it is nil, dry runs are not tested.
 	DryRun func(ctx context.Context, r *run.Runner) error
-	// State describes all of the world that the operation might change; equal texts mean equal worlds.
+	// State describes everything that the operation might change. Equal strings mean equal states.
 	State func(t *testing.T) string
-	// AfterCancel is the state after a cancel, for an operation that is not the workflow's first; empty is that before Start.
+	// AfterCancel is the expected state after a cancel if the operation is not the workflow's first. Empty means the state before Start.
 	AfterCancel string
-	// Disturb are things that happen to the world, at any point, from which it recovers by itself.
+	// Disturb lists transient faults that can be injected at any point. The environment must recover from them by itself.
 	Disturb []Disturbance
 }
 
-// Disturbance is something that happens to the world while an operation is under way.
+// Disturbance is a fault injected into the environment during an operation.
 type Disturbance struct {
 	Name string
 	Do   func()
 }
 
-// Options limit a sweep where a trial costs much.
+// Options limit a sweep whose trials are expensive.
 type Options struct {
-	// Every lets only each so-many-th point be tried, from a random one of the first on; all if zero. PELORUS_SEED repeats the choice of a run.
+	// Every tests only every nth point, starting at a random offset. Zero tests all points. Set PELORUS_SEED to repeat a run.
 	Every int
-	// Random is how many trials several nodes die in, at random points, while a step fails or a person cancels; 50 if zero.
+	// Random is the number of trials that combine random crashes with a step failure or a cancel. The default is 50.
 	Random int
-	// Disturbed is how many times the world is disturbed, at random points; if zero, by each disturbance at each boundary of a step.
+	// Disturbed is the number of trials with a disturbance at a random point. Zero injects every disturbance at every step boundary.
 	Disturbed int
-	// Patience bounds one trial; 30 s if zero.
-	Patience time.Duration
+	// Timeout limits one trial. The default is 30s.
+	Timeout time.Duration
 }
 
 const (
-	defaultPatience = 30 * time.Second
-	// lookEvery is how often a node looks for what the dead one left.
-	lookEvery     = 5 * time.Millisecond
+	defaultTimeout = 30 * time.Second
+	// pollInterval is how often a node polls for the workflow of a crashed node.
+	pollInterval  = 5 * time.Millisecond
 	defaultRandom = 50
-	// maxDeaths is how many nodes die in a random trial; one more node is enough then.
-	maxDeaths = 3
+	// maxCrashes limits the crashes in a random trial. One further node must then finish the workflow.
+	maxCrashes = 3
 )
 
-// Sweep tries the operation of open's trials in every way it knows. Each way is a subtest.
+// Sweep runs the operation under every supported fault scenario, each as a subtest. open creates a fresh trial.
 func Sweep(t *testing.T, opts Options, open func(t *testing.T) Trial) {
 	s := &sweep{opts: opts, open: open}
 	if s.opts.Every == 0 {
 		s.opts.Every = 1
 	}
 	if s.opts.Every > 1 {
-		s.first = first(t, s.opts.Every)
+		s.offset = randomOffset(t, s.opts.Every)
 	}
 	if s.opts.Random == 0 {
 		s.opts.Random = defaultRandom
 	}
-	if s.opts.Patience == 0 {
-		s.opts.Patience = defaultPatience
+	if s.opts.Timeout == 0 {
+		s.opts.Timeout = defaultTimeout
 	}
 	t.Run("dry run", s.dryRun)
-	var straight outcome
-	t.Run("straight", func(t *testing.T) { straight = s.straight(t) })
-	if straight.record == nil {
+	var baseline outcome
+	t.Run("baseline", func(t *testing.T) { baseline = s.baseline(t) })
+	if baseline.record == nil {
 		return
 	}
-	t.Run("dies", func(t *testing.T) { s.dies(t, wish{}, straight, straight) })
-	returned := false
-	for _, step := range straight.record.GetOperation().GetSteps() {
-		returned = returned || step.NoReturn != nil || straight.record.GetOperation().GetCancels()
+	t.Run("crash", func(t *testing.T) { s.crashAtEachPoint(t, scenario{}, baseline, baseline) })
+	irreversible := false
+	for _, step := range baseline.record.GetOperation().GetSteps() {
+		irreversible = irreversible || step.NoReturn != nil || baseline.record.GetOperation().GetCancels()
 		name := step.GetName()
-		t.Run("fails at "+name, func(t *testing.T) { s.fails(t, name, returned, straight) })
-		t.Run("cancelled at "+name, func(t *testing.T) { s.cancelled(t, name, straight) })
+		t.Run("fails at "+name, func(t *testing.T) { s.failAtStep(t, name, irreversible, baseline) })
+		t.Run("canceled at "+name, func(t *testing.T) { s.cancelAtStep(t, name, baseline) })
 	}
-	t.Run("random", func(t *testing.T) { s.random(t, straight) })
-	t.Run("disturbed", func(t *testing.T) { s.disturbed(t, straight) })
+	t.Run("random", func(t *testing.T) { s.random(t, baseline) })
+	t.Run("disturbed", func(t *testing.T) { s.disturbed(t, baseline) })
 }
 
-// first is how many of n points are passed over before one is tried.
-func first(t *testing.T, n int) int { return chance(t).IntN(n) }
+// randomOffset returns how many of the first n points to skip.
+func randomOffset(t *testing.T, n int) int { return newRand(t).IntN(n) }
 
-// chance makes the choices of a run.
-func chance(t *testing.T) *rand.Rand {
+// newRand returns a generator seeded from PELORUS_SEED or the clock, and logs the seed.
+func newRand(t *testing.T) *rand.Rand {
 	t.Helper()
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
@@ -120,27 +118,27 @@ func chance(t *testing.T) *rand.Rand {
 
 type sweep struct {
 	opts Options
-	// first is how many points are passed over before the first that is tried.
-	first int
-	open  func(t *testing.T) Trial
-	// operation is the name of the one that is tried.
+	// offset is the number of points skipped before the first tested one.
+	offset int
+	open   func(t *testing.T) Trial
+	// operation is the name of the operation under test.
 	operation string
 }
 
-// wish is what is to go wrong in a trial.
-type wish struct {
-	// dieAt are the numbers of the points at which the first nodes die, each counted from the node's beginning, from 1.
-	dieAt []int
-	// failAt names a step whose Do fails until that is recorded: after it has happened, or before. Hopeless failures never heal.
-	failAt          string
-	after, hopeless bool
-	// cancelAt names a step before which a person cancels.
+// scenario specifies the faults of one trial.
+type scenario struct {
+	// crashAt lists, for each successive node, the point at which it crashes. Points count from 1 on each node.
+	crashAt []int
+	// failAt names a step whose Do fails until the failure is recorded. If after is set, it fails after taking effect. If permanent is set, the error is not retryable.
+	failAt           string
+	after, permanent bool
+	// cancelAt names the step before which the workflow is canceled.
 	cancelAt string
-	// disturbAt is the number of the point at which the world is disturbed, by disturbance by; 0 is never.
-	disturbAt, by int
+	// disturbAt is the point at which Trial.Disturb[disturbance] is injected. Zero means never.
+	disturbAt, disturbance int
 }
 
-// outcome is what came of a trial.
+// outcome is the result of a trial.
 type outcome struct {
 	record        *recordView
 	points        []run.Point
@@ -150,8 +148,8 @@ type outcome struct {
 	disturbances  []Disturbance
 }
 
-// ending is what must be the same whoever died.
-func (o outcome) ending() string {
+// endState returns the part of the result that crashes must not affect.
+func (o outcome) endState() string {
 	return fmt.Sprint(o.record.GetState(), o.record.GetStage(), o.record.GetOperation().GetName(), o.record.GetOperation().GetBack(), o.after)
 }
 
@@ -162,18 +160,18 @@ func (s *sweep) dryRun(t *testing.T) {
 	}
 	r := s.runner(t, trial, trial.Kind(), "dry", nil)
 	before := trial.State(t)
-	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Timeout)
 	defer cancel()
 	if err := trial.DryRun(ctx, r); err != nil {
 		t.Errorf("the dry run was refused: %v", err)
 	}
 	if after := trial.State(t); after != before {
-		t.Errorf("the dry run changed the world:\nfrom %s\nto   %s", before, after)
+		t.Errorf("the dry run changed the state:\nfrom %s\nto   %s", before, after)
 	}
 }
 
-func (s *sweep) straight(t *testing.T) outcome {
-	out := s.try(t, wish{})
+func (s *sweep) baseline(t *testing.T) outcome {
+	out := s.try(t, scenario{})
 	s.operation = out.record.GetOperation().GetName()
 	if !s.done(out) {
 		t.Fatalf("without any fault it ended %s", out.record)
@@ -182,61 +180,60 @@ func (s *sweep) straight(t *testing.T) outcome {
 	return out
 }
 
-// dies lets the node die at each point of a trial; it must end as without the death. Where the node dies before it has recorded
-// that a step failed, the next one may find the step done: then it must end as the straight trial did.
-func (s *sweep) dies(t *testing.T, w wish, like, straight outcome) {
-	for at := 1 + s.first; at <= len(like.points); at += s.opts.Every {
-		w.dieAt = []int{at}
+// crashAtEachPoint repeats a scenario with a crash at each point and expects the reference result. The baseline result is also accepted: if a node crashes before recording a step's failure, its successor may find the step done.
+func (s *sweep) crashAtEachPoint(t *testing.T, w scenario, reference, baseline outcome) {
+	for at := 1 + s.offset; at <= len(reference.points); at += s.opts.Every {
+		w.crashAt = []int{at}
 		out := s.try(t, w)
-		if out.ending() != like.ending() && out.ending() != straight.ending() {
-			t.Errorf("died at %s: it ended %s\nin   %s\nbut without the death %s\nin   %s", words(like.points[at-1]), out.record, out.after, like.record, like.after)
+		if out.endState() != reference.endState() && out.endState() != baseline.endState() {
+			t.Errorf("crash at %s: ended %s\nin   %s\nbut without the crash %s\nin   %s", formatPoint(reference.points[at-1]), out.record, out.after, reference.record, reference.after)
 		}
 	}
 }
 
-// fails lets the step fail, and the node die at each point of the way back.
-func (s *sweep) fails(t *testing.T, step string, returned bool, straight outcome) {
-	for _, w := range []wish{{failAt: step, hopeless: true}, {failAt: step, hopeless: true, after: true}} {
+// failAtStep makes a step fail and crashes the node at each point of the rollback.
+func (s *sweep) failAtStep(t *testing.T, step string, irreversible bool, baseline outcome) {
+	for _, w := range []scenario{{failAt: step, permanent: true}, {failAt: step, permanent: true, after: true}} {
 		out := s.try(t, w)
-		s.wantAllOrNothing(t, fmt.Sprintf("%s failed (after it had happened: %v)", step, w.after), out, straight)
-		if returned && w.after && !s.done(out) {
-			t.Errorf("%s cannot be taken back, and the workflow ended %s", step, out.record)
+		s.wantAllOrNothing(t, fmt.Sprintf("%s failed (after taking effect: %v)", step, w.after), out, baseline)
+		if irreversible && w.after && !s.done(out) {
+			t.Errorf("%s cannot be rolled back, but the workflow ended %s", step, out.record)
 		}
 		if w.after {
-			s.dies(t, w, out, straight)
+			s.crashAtEachPoint(t, w, out, baseline)
 		}
 	}
 }
 
-// cancelled lets a person cancel just before the step.
-func (s *sweep) cancelled(t *testing.T, step string, straight outcome) {
-	out := s.try(t, wish{cancelAt: step})
+// cancelAtStep cancels the workflow just before the step.
+func (s *sweep) cancelAtStep(t *testing.T, step string, baseline outcome) {
+	out := s.try(t, scenario{cancelAt: step})
 	switch {
 	case out.cancelErr != nil && !errcode.Has(out.cancelErr, errcode.WorkflowNoReturn):
-		t.Errorf("the cancel was refused without a way out: %v", out.cancelErr)
+		t.Errorf("cancel failed with an error other than WorkflowNoReturn: %v", out.cancelErr)
 	case out.cancelErr != nil:
-		if !s.done(out) || out.after != straight.after {
+		if !s.done(out) || out.after != baseline.after {
 			t.Errorf("the cancel was refused, and it ended %s in %s", out.record, out.after)
 		}
 	default:
-		s.wantAllOrNothing(t, "cancelled at "+step, out, straight)
+		s.wantAllOrNothing(t, "canceled at "+step, out, baseline)
 	}
 }
 
-// done says whether the operation's steps have all happened.
+// done reports whether the operation completed all of its steps.
 func (s *sweep) done(out outcome) bool {
 	op := out.record.GetOperation()
 	return op.GetName() == s.operation && op.GetEndedAt() != nil && !op.GetBack()
 }
 
-// random lets several things go wrong in one trial. The seed of a trial is its number.
-func (s *sweep) random(t *testing.T, straight outcome) {
-	steps := straight.record.GetOperation().GetSteps()
+// random combines several faults per trial. Each trial uses its index as the seed.
+func (s *sweep) random(t *testing.T, baseline outcome) {
+	steps := baseline.record.GetOperation().GetSteps()
 	for seed := range s.opts.Random {
 		rnd := rand.New(rand.NewPCG(uint64(seed), 0))
-		w := wish{hopeless: rnd.IntN(4) > 0, after: rnd.IntN(2) == 0}
-		for range 1 + rnd.IntN(maxDeaths) {
-			w.dieAt = append(w.dieAt, 1+rnd.IntN(len(straight.points)))
+		w := scenario{permanent: rnd.IntN(4) > 0, after: rnd.IntN(2) == 0}
+		for range 1 + rnd.IntN(maxCrashes) {
+			w.crashAt = append(w.crashAt, 1+rnd.IntN(len(baseline.points)))
 		}
 		if rnd.IntN(2) == 0 {
 			w.failAt = steps[rnd.IntN(len(steps))].GetName()
@@ -244,36 +241,36 @@ func (s *sweep) random(t *testing.T, straight outcome) {
 		if rnd.IntN(3) == 0 {
 			w.cancelAt = steps[rnd.IntN(len(steps))].GetName()
 		}
-		s.wantAllOrNothing(t, fmt.Sprintf("seed %d, %+v", seed, w), s.try(t, w), straight)
+		s.wantAllOrNothing(t, fmt.Sprintf("seed %d, %+v", seed, w), s.try(t, w), baseline)
 	}
 }
 
-// disturbed lets the world be disturbed at points of the operation.
-func (s *sweep) disturbed(t *testing.T, straight outcome) {
-	kinds := len(straight.disturbances)
+// disturbed injects the trial's disturbances at points of the operation.
+func (s *sweep) disturbed(t *testing.T, baseline outcome) {
+	kinds := len(baseline.disturbances)
 	if kinds == 0 {
 		return
 	}
-	var wishes []wish
-	rnd := chance(t)
+	var scenarios []scenario
+	rnd := newRand(t)
 	first := rnd.IntN(kinds)
 	for i := range s.opts.Disturbed {
-		wishes = append(wishes, wish{disturbAt: 1 + rnd.IntN(len(straight.points)), by: (first + i) % kinds})
+		scenarios = append(scenarios, scenario{disturbAt: 1 + rnd.IntN(len(baseline.points)), disturbance: (first + i) % kinds})
 	}
 	if s.opts.Disturbed == 0 {
-		for _, at := range boundaries(straight.points) {
+		for _, at := range boundaries(baseline.points) {
 			for by := range kinds {
-				wishes = append(wishes, wish{disturbAt: at, by: by})
+				scenarios = append(scenarios, scenario{disturbAt: at, disturbance: by})
 			}
 		}
 	}
-	for _, w := range wishes {
-		s.wantAllOrNothing(t, fmt.Sprintf("%s at %s", straight.disturbances[w.by].Name, words(straight.points[w.disturbAt-1])), s.try(t, w), straight)
+	for _, w := range scenarios {
+		s.wantAllOrNothing(t, fmt.Sprintf("%s at %s", baseline.disturbances[w.disturbance].Name, formatPoint(baseline.points[w.disturbAt-1])), s.try(t, w), baseline)
 	}
-	t.Logf("%d trials", len(wishes))
+	t.Logf("%d trials", len(scenarios))
 }
 
-// boundaries are the numbers of the points before each step, and of that behind the last one.
+// boundaries returns the numbers of the points before each step and after the last one.
 func boundaries(points []run.Point) (out []int) {
 	last := 0
 	for i, p := range points {
@@ -290,9 +287,9 @@ func boundaries(points []run.Point) (out []int) {
 	return out
 }
 
-func (s *sweep) wantAllOrNothing(t *testing.T, what string, out, straight outcome) {
+func (s *sweep) wantAllOrNothing(t *testing.T, what string, out, baseline outcome) {
 	t.Helper()
-	want := straight.after
+	want := baseline.after
 	if !s.done(out) {
 		want = out.before
 	}
@@ -304,31 +301,31 @@ func (s *sweep) wantAllOrNothing(t *testing.T, what string, out, straight outcom
 	}
 }
 
-// try performs one trial in a fresh world.
-func (s *sweep) try(t *testing.T, w wish) outcome {
+// try runs one scenario in a fresh environment.
+func (s *sweep) try(t *testing.T, w scenario) outcome {
 	t.Helper()
 	return s.tryIn(t, s.open(t), w)
 }
 
-func (s *sweep) tryIn(t *testing.T, trial Trial, w wish) outcome {
+func (s *sweep) tryIn(t *testing.T, trial Trial, w scenario) outcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Timeout)
 	defer cancel()
-	p := &play{t: t, sweep: s, trial: trial, wish: w, out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb}}
+	p := &trialRun{t: t, sweep: s, trial: trial, scenario: w, out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb}}
 	for n := 1; p.out.record == nil; n++ {
-		if n > len(w.dieAt)+1 {
-			t.Fatalf("%+v: %d nodes did not bring it to an end", w, n-1)
+		if n > len(w.crashAt)+1 {
+			t.Fatalf("%+v: the workflow did not finish after %d nodes", w, n-1)
 		}
-		p.node(ctx, n)
+		p.runNode(ctx, n)
 	}
 	p.out.after = trial.State(t)
 	return p.out
 }
 
-func (s *sweep) runner(t *testing.T, trial Trial, kind run.Kind, name string, seam run.Seam) *run.Runner {
+func (s *sweep) runner(t *testing.T, trial Trial, kind run.Kind, name string, failpoint run.Failpoint) *run.Runner {
 	t.Helper()
 	r, err := run.New(run.Config{
-		Topo: trial.Topo, Owner: name, Kinds: []run.Kind{kind}, LookEvery: lookEvery, Seam: seam,
+		Topo: trial.Topo, Owner: name, Kinds: []run.Kind{kind}, PollInterval: pollInterval, Failpoint: failpoint,
 		Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 	})
 	if err != nil {
@@ -337,10 +334,10 @@ func (s *sweep) runner(t *testing.T, trial Trial, kind run.Kind, name string, se
 	return r
 }
 
-func words(p run.Point) string {
-	direction := "forwards"
+func formatPoint(p run.Point) string {
+	direction := "forward"
 	if p.Back {
-		direction = "on the way back"
+		direction = "during rollback"
 	}
 	return fmt.Sprintf("%s %q %s %s", p.At, p.Step, p.Name, direction)
 }
@@ -348,10 +345,10 @@ func words(p run.Point) string {
 // recordView is a workflow's last record.
 type recordView struct{ *workflowv1.Workflow }
 
-// String is the record in short.
+// String summarizes the record.
 func (r *recordView) String() string {
 	op := r.GetOperation()
-	return fmt.Sprintf("%s at %q, operation %s, back %v (%s)", workflow.StateWord(r.GetState()), r.GetStage(), op.GetName(), op.GetBack(), op.GetError())
+	return fmt.Sprintf("%s at %q, operation %s, back %v (%s)", workflow.StateName(r.GetState()), r.GetStage(), op.GetName(), op.GetBack(), op.GetError())
 }
 
-var errInjected = errors.New("a fault of the test")
+var errInjected = errors.New("injected fault")

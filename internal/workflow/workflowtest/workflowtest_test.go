@@ -32,26 +32,28 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// shards is a world of three servers: which have the table, which are fenced, and who reigns.
-type shards struct {
+// fakeCluster simulates three servers: which have the table, whether writes are fenced, and which is primary.
+type fakeCluster struct {
 	mu      sync.Mutex
 	tables  map[string]bool
 	fenced  bool
-	reigns  string
+	primary string
 	opened  bool
 	streams bool
 }
 
-func newShards() *shards { return &shards{tables: map[string]bool{}, reigns: "old", opened: true} }
-
-func (s *shards) String() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return fmt.Sprintf("tables %v fenced %v reigns %s opened %v streams %v", slices.Sorted(maps.Keys(s.tables)), s.fenced, s.reigns, s.opened, s.streams)
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{tables: map[string]bool{}, primary: "old", opened: true}
 }
 
-// set changes the world; it heeds ctx as a call of an agent would.
-func (s *shards) set(ctx context.Context, fn func()) error {
+func (s *fakeCluster) String() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return fmt.Sprintf("tables %v fenced %v primary %s opened %v streams %v", slices.Sorted(maps.Keys(s.tables)), s.fenced, s.primary, s.opened, s.streams)
+}
+
+// set applies a change unless ctx is done, like an agent RPC.
+func (s *fakeCluster) set(ctx context.Context, fn func()) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -61,7 +63,7 @@ func (s *shards) set(ctx context.Context, fn func()) error {
 	return nil
 }
 
-func (s *shards) is(cond func() bool) func(context.Context, *run.Work) fact.Truth {
+func (s *fakeCluster) is(cond func() bool) func(context.Context, *run.Work) fact.Truth {
 	return func(context.Context, *run.Work) fact.Truth {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -69,8 +71,8 @@ func (s *shards) is(cond func() bool) func(context.Context, *run.Work) fact.Trut
 	}
 }
 
-// act is a Do or Undo of one target.
-func (s *shards) act(target, detail string, fn func()) func(context.Context, *run.Work) error {
+// act returns a Do or Undo function for one target.
+func (s *fakeCluster) act(target, detail string, fn func()) func(context.Context, *run.Work) error {
 	return func(ctx context.Context, w *run.Work) error {
 		return w.Act(ctx, target, detail, func(ctx context.Context) error {
 			return s.set(ctx, fn)
@@ -78,10 +80,10 @@ func (s *shards) act(target, detail string, fn func()) func(context.Context, *ru
 	}
 }
 
-// mover is a kind like a reshard: create, switch, cancel.
+// mover is a reshard-like kind with the operations create, switch and cancel.
 type mover struct {
-	world *shards
-	// bug breaks it in one way, to see that the sweep notices.
+	cluster *fakeCluster
+	// bug selects a deliberate defect that the sweep must detect.
 	bug string
 }
 
@@ -92,9 +94,9 @@ func (mover) Name() string { return "mover" }
 func (m mover) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	switch {
 	case name == "create" && w.GetStage() == "":
-		return run.Operation{Then: "created", Steps: []run.Step{m.check(), m.createTables(), m.startStreams()}}, nil
+		return run.Operation{NextStage: "created", Steps: []run.Step{m.check(), m.createTables(), m.startStreams()}}, nil
 	case name == "switch" && w.GetStage() == "created":
-		return run.Operation{Then: "switched", WayOut: "switch back first", Locks: []string{"shards/a", "shards/b"}, Steps: m.switching()}, nil
+		return run.Operation{NextStage: "switched", CancelHint: "switch back first", Locks: []string{"shards/a", "shards/b"}, Steps: m.switching()}, nil
 	case name == run.CancelOperation && w.GetStage() == "created":
 		return run.Operation{Cancels: true, Steps: m.cancel()}, nil
 	}
@@ -114,11 +116,11 @@ func (m mover) createTables() run.Step {
 	do := func(ctx context.Context, w *run.Work) error {
 		targets, known := w.Facts().Texts("targets")
 		if !known {
-			return run.NeverHeals(errors.New("nobody has chosen targets"))
+			return run.Permanent(errors.New("no targets were chosen"))
 		}
 		for i, target := range targets {
 			if err := w.Act(ctx, target, "create the table", func(ctx context.Context) error {
-				return m.world.set(ctx, func() { m.world.tables[target] = true })
+				return m.cluster.set(ctx, func() { m.cluster.tables[target] = true })
 			}); err != nil {
 				return err
 			}
@@ -135,74 +137,74 @@ func (m mover) createTables() run.Step {
 		if !known || m.bug == "undo forgets" {
 			return nil
 		}
-		return w.Each(ctx, targets, run.Enough{}, "drop the table", func(ctx context.Context, target string) error {
-			return m.world.set(ctx, func() { delete(m.world.tables, target) })
+		return w.Each(ctx, targets, run.Quorum{}, "drop the table", func(ctx context.Context, target string) error {
+			return m.cluster.set(ctx, func() { delete(m.cluster.tables, target) })
 		})
 	}
 	return run.Step{
 		Step: workflow.Step{Name: "create tables", Changes: "a table on each target"}, Do: do, Undo: undo,
-		Done: m.world.is(func() bool { return len(m.world.tables) == 3 }),
+		Done: m.cluster.is(func() bool { return len(m.cluster.tables) == 3 }),
 	}
 }
 
 func (m mover) startStreams() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "start streams", Changes: "the targets follow the source"},
-		Do:   m.world.act("c", "start the stream", func() { m.world.streams = m.bug != "do lies" }),
-		Undo: m.world.act("c", "stop the stream", func() { m.world.streams = false }),
-		Done: m.world.is(func() bool { return m.world.streams }),
+		Step: workflow.Step{Name: "start streams", Changes: "the targets replicate from the source"},
+		Do:   m.cluster.act("c", "start the stream", func() { m.cluster.streams = m.bug != "do lies" }),
+		Undo: m.cluster.act("c", "stop the stream", func() { m.cluster.streams = false }),
+		Done: m.cluster.is(func() bool { return m.cluster.streams }),
 	}
 }
 
 func (m mover) switching() []run.Step {
 	fence := run.Step{
 		Step: workflow.Step{Name: "fence", Changes: "the source takes no writes", Urgent: true},
-		Do:   m.world.act("old", "fence", func() { m.world.fenced, m.world.opened = true, false }),
-		Undo: m.world.act("old", "lift the fence", func() {
+		Do:   m.cluster.act("old", "fence", func() { m.cluster.fenced, m.cluster.opened = true, false }),
+		Undo: m.cluster.act("old", "lift the fence", func() {
 			if m.bug != "undo is half" {
-				m.world.opened = true
+				m.cluster.opened = true
 			}
-			m.world.fenced = false
+			m.cluster.fenced = false
 		}),
 	}
 	swap := run.Step{
-		Step: workflow.Step{Name: "swap", Changes: "the target reigns", Urgent: true, NoReturn: "writes go to the target"},
-		Do:   m.world.act("record", "swap", func() { m.world.reigns = "new" }),
-		Done: m.world.is(func() bool { return m.world.reigns == "new" }),
+		Step: workflow.Step{Name: "swap", Changes: "the target becomes primary", Urgent: true, NoReturn: "writes go to the target"},
+		Do:   m.cluster.act("record", "swap", func() { m.cluster.primary = "new" }),
+		Done: m.cluster.is(func() bool { return m.cluster.primary == "new" }),
 	}
 	if m.bug == "blind" {
 		swap.Done = func(context.Context, *run.Work) fact.Truth { return fact.False }
 	}
 	open := run.Step{
 		Step: workflow.Step{Name: "open", Changes: "the target takes writes", Urgent: true},
-		Do:   m.world.act("new", "open", func() { m.world.opened, m.world.fenced = true, false }),
+		Do:   m.cluster.act("new", "open", func() { m.cluster.opened, m.cluster.fenced = true, false }),
 	}
 	if m.bug == "toggles" {
-		open.Do = m.world.act("new", "open", func() { m.world.opened = !m.world.opened })
+		open.Do = m.cluster.act("new", "open", func() { m.cluster.opened = !m.cluster.opened })
 	}
 	return []run.Step{fence, swap, open}
 }
 
 func (m mover) cancel() []run.Step {
 	return []run.Step{
-		{Step: workflow.Step{Name: "stop streams", Changes: "no stream runs"}, Do: m.world.act("c", "stop", func() { m.world.streams = false })},
-		{Step: workflow.Step{Name: "drop tables", Changes: "the tables go"}, Do: m.world.act("all", "drop", func() { clear(m.world.tables) })},
+		{Step: workflow.Step{Name: "stop streams", Changes: "no stream runs"}, Do: m.cluster.act("c", "stop", func() { m.cluster.streams = false })},
+		{Step: workflow.Step{Name: "drop tables", Changes: "the tables are dropped"}, Do: m.cluster.act("all", "drop", func() { clear(m.cluster.tables) })},
 	}
 }
 
 const id = "shop.move"
 
-// trial opens a world, brings the workflow to the stage at which the operation is possible, and starts that.
+// trial creates a cluster and advances the workflow to the stage in which the operation can start.
 func trial(t *testing.T, operation, bug string) workflowtest.Trial {
 	t.Helper()
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
-	world := newShards()
-	fresh := world.String()
+	cluster := newFakeCluster()
+	fresh := cluster.String()
 	tp := topo.New(store).WithLogger(quiet)
 	out := workflowtest.Trial{
-		Topo: tp, Kind: func() run.Kind { return mover{world: world, bug: bug} },
-		State: func(*testing.T) string { return world.String() },
+		Topo: tp, Kind: func() run.Kind { return mover{cluster: cluster, bug: bug} },
+		State: func(*testing.T) string { return cluster.String() },
 	}
 	req := run.Request{ID: id, Kind: "mover", Operation: "create", Claims: []string{"range -80"}, By: "ann"}
 	if operation == "create" {
@@ -213,7 +215,7 @@ func trial(t *testing.T, operation, bug string) workflowtest.Trial {
 		out.DryRun = func(ctx context.Context, r *run.Runner) error { _, err := r.DryRun(ctx, req); return err }
 		return out
 	}
-	create(t, tp, world, req)
+	create(t, tp, cluster, req)
 	out.AfterCancel = fresh
 	out.Start = func(ctx context.Context, r *run.Runner) (string, error) {
 		if operation == run.CancelOperation {
@@ -230,10 +232,10 @@ func trial(t *testing.T, operation, bug string) workflowtest.Trial {
 	return out
 }
 
-// create lets the workflow's first operation run to its end.
-func create(t *testing.T, tp *topo.Topo, world *shards, req run.Request) {
+// create runs the workflow's first operation to completion.
+func create(t *testing.T, tp *topo.Topo, cluster *fakeCluster, req run.Request) {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: tp, Owner: "first", Kinds: []run.Kind{mover{world: world}}, Log: quiet, LookEvery: time.Millisecond})
+	r, err := run.New(run.Config{Topo: tp, Owner: "first", Kinds: []run.Kind{mover{cluster: cluster}}, Log: quiet, PollInterval: time.Millisecond})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -244,7 +246,7 @@ func create(t *testing.T, tp *topo.Topo, world *shards, req run.Request) {
 	if _, err := r.Begin(ctx, req); err != nil {
 		t.Fatal(err)
 	}
-	w, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).What == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
 	if err != nil || w.GetStage() != "created" {
 		t.Fatalf("create: %v, %v", w, err)
 	}
@@ -258,15 +260,14 @@ func TestSweep(t *testing.T) {
 	}
 }
 
-// A sweep that finds nothing wrong with a broken kind would be worth nothing. The sweep runs in a process of its own, because its
-// failures are those of a test.
+// The sweep must detect broken kinds. It runs in a subprocess because it reports defects as test failures.
 func TestSweepFindsFaults(t *testing.T) {
 	bugs := map[string]string{
-		"undo forgets": "create", // leaves what it made
-		"do lies":      "create", // says that it has done what it has not
-		"undo is half": "switch", // does not put everything back
-		"blind":        "switch", // takes back what cannot be taken back
-		"toggles":      "switch", // is not idempotent
+		"undo forgets": "create", // Undo leaves the tables behind
+		"do lies":      "create", // Do reports success without effect
+		"undo is half": "switch", // Undo restores only part of the state
+		"blind":        "switch", // Done misses an irreversible step
+		"toggles":      "switch", // Do is not idempotent
 	}
 	for bug, operation := range bugs {
 		t.Run(bug, func(t *testing.T) {
@@ -279,7 +280,7 @@ func TestSweepFindsFaults(t *testing.T) {
 			out, err := cmd.CombinedOutput()
 			var exit *exec.ExitError
 			if !errors.As(err, &exit) || !strings.Contains(string(out), "--- FAIL: TestSweepFindsFaults/") {
-				t.Errorf("the sweep saw nothing wrong: %v\n%s", err, out)
+				t.Errorf("the sweep did not detect the bug: %v\n%s", err, out)
 			}
 		})
 	}

@@ -14,12 +14,11 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// fileRows is how many rows are loaded in one transaction: about as many as a target gets of one part of a copy.
+// fileRows is the number of rows loaded per transaction, about what a target receives from one chunk batch of a copy.
 const fileRows = 20_000
 
-// floor measures what the targets take for a copy by themselves: each loads its own rows from files that lie ready in memory, and makes the index. Nobody reads the source, places rows or
-// follows changes meanwhile, and nobody writes. No copy that goes through the targets' binary logs is much faster on the same machine.
-func (b *bed) floor(ctx context.Context, round int, _ string) error {
+// floor measures the minimum cost of a copy on the targets. Each loads its rows from in-memory files and builds the index, with no source reads, routing, replication or concurrent writes. No copy that writes the targets' binlogs can be much faster on the same machine.
+func (b *fixture) floor(ctx context.Context, round int, _ string) error {
 	dbs, files := make([]*sql.DB, len(b.targets)), make([][][]byte, len(b.targets))
 	for i, t := range b.targets {
 		db, err := b.db(t)
@@ -47,11 +46,11 @@ func (b *bed) floor(ctx context.Context, round int, _ string) error {
 	if err := each(func(i int) error { return load(ctx, dbs[i], "rows"+strconv.Itoa(i), files[i]) }); err != nil {
 		return err
 	}
-	b.note(round, Floor, b.Rows, time.Since(began))
+	b.record(round, Floor, b.Rows, time.Since(began))
 	return each(func(i int) error { return execAll(ctx, dbs[i], "DROP DATABASE peer") })
 }
 
-// filesOf reads the table into files for LOAD DATA. Its values have nothing that must be escaped.
+// filesOf dumps the table into in-memory files for LOAD DATA. Its values need no escaping.
 func filesOf(ctx context.Context, db *sql.DB) (files [][]byte, err error) {
 	rows, err := db.QueryContext(ctx, `SELECT CONCAT_WS('\t', id, k, c, pad) FROM sbtest1 ORDER BY id`)
 	if err != nil {
@@ -71,7 +70,7 @@ func filesOf(ctx context.Context, db *sql.DB) (files [][]byte, err error) {
 	return files, rows.Err()
 }
 
-// load loads files under a name that nobody else uses meanwhile, and makes the index.
+// load loads the files and builds the index. name must be unique among concurrent calls.
 func load(ctx context.Context, db *sql.DB, name string, files [][]byte) error {
 	defer mysql.DeregisterReaderHandler(name)
 	for _, file := range files {

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Report is the document that a run leaves.
+// Report holds the results of a run.
 type Report struct {
 	Started time.Time `json:"started"`
 	Machine string    `json:"machine"`
@@ -19,27 +19,27 @@ type Report struct {
 	Samples []Sample  `json:"samples"`
 }
 
-// aim is what a measurement is to reach, or with most to stay under; to is the measurement it is set in relation to.
-type aim struct {
-	what string
-	want float64
-	most bool
-	to   string
+// goal is the minimum value for a measurement, or the maximum if upperBound is set. If relativeTo is set, it applies to the ratio of the two measurements.
+type goal struct {
+	what       string
+	want       float64
+	upperBound bool
+	relativeTo string
 }
 
-func aims() []aim {
-	return []aim{
+func goals() []goal {
+	return []goal{
 		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000}, {what: Mixed, want: 50_000},
-		{what: Busy, want: 0.7, to: Idle}, {what: Memory, want: 300, most: true},
+		{what: Busy, want: 0.7, relativeTo: Idle}, {what: Memory, want: 300, upperBound: true},
 	}
 }
 
-// peers are what is compared with what.
-func peers() map[string]string {
+// baselines maps each measurement to the one it is compared with.
+func baselines() map[string]string {
 	return map[string]string{Copy: Dump, Compare: Checksum, Busy: Idle}
 }
 
-func (r *Report) of(what string) []float64 {
+func (r *Report) rates(what string) []float64 {
 	var out []float64
 	for _, s := range r.Samples {
 		if s.What == what {
@@ -49,9 +49,9 @@ func (r *Report) of(what string) []float64 {
 	return out
 }
 
-// ratio is the median of the rounds' ratios.
+// ratio returns the median per-round ratio.
 func (r *Report) ratio(what, to string) float64 {
-	a, b := r.of(what), r.of(to)
+	a, b := r.rates(what), r.rates(to)
 	var out []float64
 	for i := range min(len(a), len(b)) {
 		out = append(out, a[i]/b[i])
@@ -65,52 +65,52 @@ func median(v []float64) float64 {
 	return (s[(n-1)/2] + s[n/2]) / 2
 }
 
-// Print writes the table, and what became of the aims.
+// Print writes the result table and whether each goal was met.
 func (r *Report) Print(w io.Writer) {
-	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d writes/s meanwhile (not for the peers); binlog and commit flushed to disk\n\n",
+	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d concurrent writes/s (none for the baselines); binlog and commit flushed to disk\n\n",
 		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn, r.Config.Writes)
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(tw, "what\tper second\tmin-max\tx peer")
+	fmt.Fprintln(tw, "measurement\tper second\tmin-max\tx baseline")
 	for _, what := range []string{Copy, Dump, Floor, Compare, Checksum, CatchUp, Mixed, Written, Idle, Busy, Memory} {
-		v := r.of(what)
+		v := r.rates(what)
 		if len(v) == 0 {
 			continue
 		}
 		ratio := "-"
-		if to := peers()[what]; to != "" && len(r.of(to)) > 0 {
+		if to := baselines()[what]; to != "" && len(r.rates(to)) > 0 {
 			ratio = fmt.Sprintf("%.2f", r.ratio(what, to))
 		}
 		fmt.Fprintf(tw, "%s\t%.0f\t%.0f-%.0f\t%s\n", what, median(v), slices.Min(v), slices.Max(v), ratio)
 	}
 	_ = tw.Flush()
-	if len(r.of(Floor)) > 0 {
-		fmt.Fprintf(w, "\nThe copy has %.2f of the speed that the targets have alone.\n", r.ratio(Copy, Floor))
+	if len(r.rates(Floor)) > 0 {
+		fmt.Fprintf(w, "\nThe copy runs at %.2f times the speed of LOAD DATA on the targets alone.\n", r.ratio(Copy, Floor))
 	}
-	fmt.Fprintln(w, "\nAims")
-	for _, a := range aims() {
-		v := r.of(a.what)
+	fmt.Fprintln(w, "\nGoals")
+	for _, a := range goals() {
+		v := r.rates(a.what)
 		if len(v) == 0 {
 			continue
 		}
-		got, word := median(v), "held"
-		if a.to != "" {
-			got = r.ratio(a.what, a.to)
+		got, word := median(v), "met"
+		if a.relativeTo != "" {
+			got = r.ratio(a.what, a.relativeTo)
 		}
-		if (got < a.want) != a.most {
-			word = "NOT HELD"
+		if (got < a.want) != a.upperBound {
+			word = "MISSED"
 		}
-		fmt.Fprintf(w, "  %-36s %.4g, aim %.4g: %s\n", a.what, got, a.want, word)
+		fmt.Fprintf(w, "  %-36s %.4g, goal %.4g: %s\n", a.what, got, a.want, word)
 	}
 }
 
 // Save writes the report as JSON and returns the file's path.
 func (r *Report) Save(dir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("save the figures: %w", err)
+		return "", fmt.Errorf("save results: %w", err)
 	}
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
-		return "", fmt.Errorf("save the figures: %w", err)
+		return "", fmt.Errorf("save results: %w", err)
 	}
 	path := filepath.Join(dir, r.Started.Format("2006-01-02T150405")+"-rows-"+r.Config.Flavor+".json")
 	return path, os.WriteFile(path, append(b, '\n'), 0o644)

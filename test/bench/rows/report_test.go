@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestPrint: an aim is held by what was measured, in relation to its peer of the same round where it has one.
+// TestPrint checks that goals are judged on the measured values, relative to the same round's baseline where there is one.
 func TestPrint(t *testing.T) {
 	r := Report{Samples: []Sample{
 		{What: Copy, Rate: 100_000}, {What: Copy, Rate: 160_000}, {What: Copy, Rate: 170_000}, {What: Dump, Rate: 50_000}, {What: Dump, Rate: 40_000}, {What: Dump, Rate: 85_000},
@@ -16,7 +16,7 @@ func TestPrint(t *testing.T) {
 	r.Print(&b)
 	words := strings.Join(strings.Fields(b.String()), " ")
 	for _, want := range []string{
-		"copy 160000 100000-170000 2.00", "copy 1.6e+05, aim 1.5e+05: held", "point selects while rows are copied 0.6, aim 0.7: NOT HELD", "agent's memory, MB 120, aim 300: held",
+		"copy 160000 100000-170000 2.00", "copy 1.6e+05, goal 1.5e+05: met", "point selects while rows are copied 0.6, goal 0.7: MISSED", "agent's memory, MB 120, goal 300: met",
 	} {
 		if !strings.Contains(words, want) {
 			t.Errorf("%q is missing in\n%s", want, b.String())

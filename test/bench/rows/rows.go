@@ -1,7 +1,6 @@
-// Package rows measures how fast rows are moved between shards, in one run with what anybody has: mysqldump piped into mysql and the targets' own LOAD DATA for the copy, and CHECKSUM TABLE for the
-// comparison. An application writes meanwhile, but not while these peers run. It starts its own cluster on loopback, and removes it when it ends.
+// Package rows benchmarks moving rows between shards. The same run measures standard tools as baselines: mysqldump piped into mysql and LOAD DATA for the copy, and CHECKSUM TABLE for verification. A write workload runs concurrently, except during the baselines. The package starts its own cluster on loopback and removes it afterward.
 //
-// It decides nothing: no test depends on a time that it measures.
+// No test depends on the results.
 package rows
 
 import (
@@ -29,15 +28,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// Config says what is measured.
+// Config configures the benchmark.
 type Config struct {
-	// Bin is the program, Flavor the family of the servers, Dir an empty directory.
+	// Bin is the pelorus binary, Flavor the server flavor, and Dir an empty directory.
 	Bin, Flavor, Dir string
-	// Rows is how many rows the table has, of about 200 bytes as sysbench makes them; Changes is the backlog that is caught up with.
+	// Rows is the number of sysbench-style rows of about 200 bytes. Changes is the size of the catch-up backlog.
 	Rows, Changes, Rounds int
-	// Writes is how many statements in a second an application sends through the gateway meanwhile; 0 for none.
+	// Writes is the number of concurrent writes per second through the gateway. Zero disables them.
 	Writes int
-	// Only names what is measured, by the constants below; all if empty.
+	// Only selects measurements by the names below. Empty selects all.
 	Only []string
 }
 
@@ -50,7 +49,7 @@ type Sample struct {
 	Rate  float64 `json:"per_second"`
 }
 
-// What is measured.
+// Measurement names.
 const (
 	Copy     = "copy"
 	Dump     = "mysqldump | mysql"
@@ -61,23 +60,23 @@ const (
 	Mixed    = "catch up with all three"
 	Idle     = "point selects, idle"
 	Busy     = "point selects while rows are copied"
-	// Written is what the application got through during a measurement: its least figure is the one that matters.
+	// Written is the write rate achieved during a measurement. Its minimum is the relevant value.
 	Written = "writes meanwhile"
-	// Memory is the most that the agent of the source had, in MB.
+	// Memory is the peak resident memory of the source's agent, in MB.
 	Memory = "agent's memory, MB"
 )
 
 const (
-	stopTime   = time.Minute
-	pollStep   = 50 * time.Millisecond
-	selectTime = 5 * time.Second
+	stopTimeout    = time.Minute
+	pollInterval   = 50 * time.Millisecond
+	selectDuration = 5 * time.Second
 	// writers write the backlog, each in transactions of perTxn changes.
 	writers, perTxn = 8, 10
 	readers         = 8
 )
 
-// bed is a running cluster.
-type bed struct {
+// fixture is the running benchmark cluster.
+type fixture struct {
 	Config
 	up      bool
 	control string
@@ -90,17 +89,17 @@ type bed struct {
 	w       io.Writer
 }
 
-// Run measures, and tells w how far it is.
+// Run runs the benchmark and writes progress to w.
 func Run(ctx context.Context, cfg Config, w io.Writer) (_ []Sample, err error) {
-	b := &bed{Config: cfg, w: w}
+	b := &fixture{Config: cfg, w: w}
 	defer func() {
 		if !b.up {
 			return
 		}
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTime)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
-		_, ended := b.pelorus(ctx, "down", "--dir", b.cluster(), "--purge")
-		err = errors.Join(err, ended)
+		_, downErr := b.pelorus(ctx, "down", "--dir", b.cluster(), "--purge")
+		err = errors.Join(err, downErr)
 	}()
 	if err := b.start(ctx); err != nil {
 		return nil, err
@@ -114,9 +113,9 @@ func Run(ctx context.Context, cfg Config, w io.Writer) (_ []Sample, err error) {
 	return b.samples, nil
 }
 
-func (b *bed) cluster() string { return filepath.Join(b.Dir, "cluster") }
+func (b *fixture) cluster() string { return filepath.Join(b.Dir, "cluster") }
 
-func (b *bed) pelorus(ctx context.Context, args ...string) ([]byte, error) {
+func (b *fixture) pelorus(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, b.Bin, args...)
 	cmd.Env = append(os.Environ(), "PELORUS_CONTROL="+b.control)
 	var stderr bytes.Buffer
@@ -129,7 +128,7 @@ func (b *bed) pelorus(ctx context.Context, args ...string) ([]byte, error) {
 }
 
 const (
-	// The servers get as much memory and log as one has that is not for a laptop. How safe a commit is stays as it is.
+	// Use a production-sized buffer pool and redo log. Commit durability settings are unchanged.
 	clusterYAML = `flavor: %s
 cells: [zone1]
 server_options: [innodb_buffer_pool_size = 1G, %s = 1G]
@@ -141,7 +140,7 @@ keyspaces:
 	indexSQL    = "KEY k_1 (k)"
 )
 
-func (b *bed) start(ctx context.Context) error {
+func (b *fixture) start(ctx context.Context) error {
 	config, log := filepath.Join(b.Dir, "cluster.yaml"), "innodb_redo_log_capacity"
 	if b.Flavor != "mysql" {
 		log = "innodb_log_file_size"
@@ -155,24 +154,24 @@ func (b *bed) start(ctx context.Context) error {
 	if _, err := b.pelorus(ctx, "up", "--dir", b.cluster(), "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"); err != nil {
 		return err
 	}
-	if err := b.find(ctx); err != nil {
+	if err := b.findProcesses(ctx); err != nil {
 		return err
 	}
-	// The table comes first, as with any database that has grown: shards that are added later have none yet.
+	// Create the table first, so that the shards added later lack it, as in a real reshard.
 	if _, err := b.pelorus(ctx, "schema", "apply", "shop", "--sql", tableSQL); err != nil {
 		return err
 	}
 	if _, err := b.pelorus(ctx, "local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", b.cluster()); err != nil {
 		return err
 	}
-	if err := b.find(ctx); err != nil {
+	if err := b.findProcesses(ctx); err != nil {
 		return err
 	}
 	return b.fill(ctx)
 }
 
-// find learns where the cluster's processes are.
-func (b *bed) find(ctx context.Context) (err error) {
+// findProcesses reads the ports and PIDs of the cluster's processes.
+func (b *fixture) findProcesses(ctx context.Context) (err error) {
 	out, err := b.pelorus(ctx, "local", "ps", "--dir", b.cluster(), "--json")
 	if err != nil {
 		return err
@@ -202,7 +201,7 @@ func (b *bed) find(ctx context.Context) (err error) {
 }
 
 // db opens a pool of connections to a server.
-func (b *bed) db(p devcluster.Process) (*sql.DB, error) {
+func (b *fixture) db(p devcluster.Process) (*sql.DB, error) {
 	return open(p, b.creds.DBA.User, b.creds.DBA.Password)
 }
 
@@ -220,9 +219,9 @@ func open(p devcluster.Process, user, password string) (*sql.DB, error) {
 	return db, nil
 }
 
-// fill makes the rows on the server itself.
-func (b *bed) fill(ctx context.Context) error {
-	fmt.Fprintf(b.w, "making %d rows\n", b.Rows)
+// fill generates the rows directly on the source server.
+func (b *fixture) fill(ctx context.Context) error {
+	fmt.Fprintf(b.w, "generating %d rows\n", b.Rows)
 	db, err := b.db(b.source)
 	if err != nil {
 		return err
@@ -238,37 +237,37 @@ func (b *bed) fill(ctx context.Context) error {
 			"SELECT /*+ SET_VAR(cte_max_recursion_depth = 1000000) */ i, CRC32(i) %% 1000000, REPEAT(LPAD(CRC32(i + 1), 10, '0'), 11), REPEAT(LPAD(CRC32(i + 2), 10, '0'), 5) FROM n",
 			from+1, min(from+step, b.Rows)))
 		if err != nil {
-			return fmt.Errorf("make rows: %w", err)
+			return fmt.Errorf("generate rows: %w", err)
 		}
 	}
 	return nil
 }
 
-// note keeps a measurement.
-func (b *bed) note(round int, what string, n int, took time.Duration) {
+// record stores and prints a measurement.
+func (b *fixture) record(round int, what string, n int, took time.Duration) {
 	b.samples = append(b.samples, Sample{What: what, Round: round, Rate: float64(n) / took.Seconds()})
 	fmt.Fprintf(b.w, "  %s: %.0f/s (%s)\n", what, float64(n)/took.Seconds(), took.Round(time.Millisecond))
 }
 
-func (b *bed) round(ctx context.Context, round int) error {
+func (b *fixture) round(ctx context.Context, round int) error {
 	name := fmt.Sprintf("shop.round%d", round)
-	// The copy comes first in one round, and after its peer in the next.
-	peer := func() error {
+	// Alternate the order of the copy and its baseline between rounds.
+	baseline := func() error {
 		if !b.wants(Dump) {
 			return nil
 		}
 		return b.dump(ctx, round)
 	}
 	if round%2 == 1 {
-		if err := peer(); err != nil {
+		if err := baseline(); err != nil {
 			return err
 		}
 	}
-	if err := b.writing(ctx, round, Copy, func() error { return b.copy(ctx, round, name) }); err != nil {
+	if err := b.withWrites(ctx, round, Copy, func() error { return b.copy(ctx, round, name) }); err != nil {
 		return err
 	}
 	if round%2 == 0 {
-		if err := peer(); err != nil {
+		if err := baseline(); err != nil {
 			return err
 		}
 	}
@@ -292,18 +291,18 @@ func (b *bed) round(ctx context.Context, round int) error {
 	return b.selects(ctx, round)
 }
 
-// copy measures from the command until all rows are there, with their indexes.
-func (b *bed) copy(ctx context.Context, round int, name string) error {
+// copy measures the time until all rows are copied and indexed.
+func (b *fixture) copy(ctx context.Context, round int, name string) error {
 	began := time.Now()
 	if _, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-", "--target-shards=-80,80-", "--wait"); err != nil {
 		return err
 	}
-	b.note(round, Copy, b.Rows, time.Since(began))
+	b.record(round, Copy, b.Rows, time.Since(began))
 	return nil
 }
 
-// memory reads the most that the agent of the source had.
-func (b *bed) memory(round int) error {
+// memory records the peak resident memory of the source's agent.
+func (b *fixture) memory(round int) error {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", *b.agent.Pid))
 	if err != nil {
 		return err
@@ -315,11 +314,11 @@ func (b *bed) memory(round int) error {
 			return err
 		}
 	}
-	return errors.New("the kernel does not say how much memory the agent had")
+	return errors.New("the agent's /proc status has no VmHWM line")
 }
 
-// dump copies the same rows as people do without a tool for it, to one server.
-func (b *bed) dump(ctx context.Context, round int) error {
+// dump copies the same rows to one server with mysqldump.
+func (b *fixture) dump(ctx context.Context, round int) error {
 	db, err := b.db(b.targets[0])
 	if err != nil {
 		return err
@@ -334,8 +333,8 @@ func (b *bed) dump(ctx context.Context, round int) error {
 	login := []string{"--protocol=tcp", "--host=127.0.0.1", "--user=" + b.creds.DBA.User}
 	from := exec.CommandContext(ctx, "mysqldump", append(login, "--port="+strconv.Itoa(b.source.Port), "--single-transaction", "--quick", "--no-tablespaces", "shop", "sbtest1")...)
 	to := exec.CommandContext(ctx, "mysql", append(login, "--port="+strconv.Itoa(b.targets[0].Port), "peer")...)
-	var said bytes.Buffer
-	from.Stderr, to.Stderr = &said, &said
+	var stderr bytes.Buffer
+	from.Stderr, to.Stderr = &stderr, &stderr
 	from.Env = append(os.Environ(), "MYSQL_PWD="+b.creds.DBA.Password)
 	to.Env = from.Env
 	if to.Stdin, err = from.StdoutPipe(); err != nil {
@@ -346,26 +345,26 @@ func (b *bed) dump(ctx context.Context, round int) error {
 	}
 	err = to.Run()
 	if err = errors.Join(err, from.Wait()); err != nil {
-		return fmt.Errorf("mysqldump | mysql: %w\n%s", err, said.Bytes())
+		return fmt.Errorf("mysqldump | mysql: %w\n%s", err, stderr.Bytes())
 	}
-	b.note(round, Dump, b.Rows, time.Since(began))
+	b.record(round, Dump, b.Rows, time.Since(began))
 	_, err = db.ExecContext(ctx, "DROP DATABASE peer")
 	return err
 }
 
-func (b *bed) compare(ctx context.Context, round int, name string) error {
-	return b.writing(ctx, round, Compare, func() error {
+func (b *fixture) compare(ctx context.Context, round int, name string) error {
+	return b.withWrites(ctx, round, Compare, func() error {
 		began := time.Now()
 		if _, err := b.pelorus(ctx, "reshard", "verify", name, "--wait"); err != nil {
 			return err
 		}
-		b.note(round, Compare, b.Rows, time.Since(began))
+		b.record(round, Compare, b.Rows, time.Since(began))
 		return nil
 	})
 }
 
-// checksum lets the source's server alone compute what it can say of a table by itself.
-func (b *bed) checksum(ctx context.Context, round int, _ string) error {
+// checksum measures CHECKSUM TABLE on the source server.
+func (b *fixture) checksum(ctx context.Context, round int, _ string) error {
 	db, err := b.db(b.source)
 	if err != nil {
 		return err
@@ -376,12 +375,12 @@ func (b *bed) checksum(ctx context.Context, round int, _ string) error {
 	if err := db.QueryRowContext(ctx, "CHECKSUM TABLE sbtest1").Scan(&table, &sum); err != nil {
 		return err
 	}
-	b.note(round, Checksum, b.Rows, time.Since(began))
+	b.record(round, Checksum, b.Rows, time.Since(began))
 	return nil
 }
 
-// selects measures what the source's server does for others while its rows are copied, and while they are not.
-func (b *bed) selects(ctx context.Context, round int) error {
+// selects measures the source's point select throughput with and without a running copy.
+func (b *fixture) selects(ctx context.Context, round int) error {
 	if err := b.read(ctx, round, Idle); err != nil {
 		return err
 	}
@@ -396,14 +395,14 @@ func (b *bed) selects(ctx context.Context, round int) error {
 	return err
 }
 
-func (b *bed) read(ctx context.Context, round int, what string) error {
+func (b *fixture) read(ctx context.Context, round int, what string) error {
 	db, err := b.db(b.source)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
 	began := time.Now()
-	until, cancel := context.WithDeadline(ctx, began.Add(selectTime))
+	until, cancel := context.WithDeadline(ctx, began.Add(selectDuration))
 	defer cancel()
 	var count atomic.Int64
 	var work sync.WaitGroup
@@ -419,6 +418,6 @@ func (b *bed) read(ctx context.Context, round int, what string) error {
 		})
 	}
 	work.Wait()
-	b.note(round, what, int(count.Load()), time.Since(began))
+	b.record(round, what, int(count.Load()), time.Since(began))
 	return nil
 }

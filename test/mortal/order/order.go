@@ -1,7 +1,6 @@
-// Package order says at which point of a workflow a control node of a test is to die (command mortal). An order is a file, which all nodes look
-// at and the first to come to its point removes.
+// Package failpoint specifies the workflow point at which a test's control node crashes. A trigger is stored in a file that all nodes read. The first node to reach the point removes the file.
 //
-// It kills nobody.
+// The command in the control subdirectory performs the actual kill.
 package order
 
 import (
@@ -13,19 +12,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// Order is a point.
-type Order struct {
-	// Workflow is a part of the workflow's id, such as the first word of its kind.
+// Trigger identifies a point before or after a workflow step.
+type Trigger struct {
+	// Workflow is a substring of the workflow ID, such as the first word of its kind.
 	Workflow string
 	Step     string
 	At       run.At
-	// Victim is the pid of another process that is to die there in the node's place; 0 for none.
+	// Victim is the PID of a process to kill instead of the control node, or 0.
 	Victim int
 }
 
-// Give writes an order. It replaces one that was not taken.
-func (o Order) Give(file string) error {
-	b, err := json.Marshal(o)
+// Arm writes the trigger to file, replacing any trigger that has not fired.
+func (t Trigger) Arm(file string) error {
+	b, err := json.Marshal(t)
 	if err == nil {
 		err = os.WriteFile(file+".new", b, 0o600)
 	}
@@ -33,19 +32,19 @@ func (o Order) Give(file string) error {
 		err = os.Rename(file+".new", file)
 	}
 	if err != nil {
-		return fmt.Errorf("give an order: %w", err)
+		return fmt.Errorf("arm failpoint: %w", err)
 	}
 	return nil
 }
 
-// Take says whether a point is that of the order, and nobody else has taken it.
-func Take(file string, p run.Point) (o Order, due bool) {
+// Consume removes the trigger in file if it matches p. It reports whether this call removed it.
+func Consume(file string, p run.Point) (t Trigger, fired bool) {
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return o, false // there is no order
+		return t, false // no trigger is armed
 	}
-	if err := json.Unmarshal(b, &o); err != nil {
-		return o, false
+	if err := json.Unmarshal(b, &t); err != nil {
+		return t, false
 	}
-	return o, strings.Contains(p.Workflow, o.Workflow) && p.Step == o.Step && p.At == o.At && !p.Back && os.Remove(file) == nil
+	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Back && os.Remove(file) == nil
 }

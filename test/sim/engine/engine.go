@@ -1,8 +1,6 @@
-// Package engine runs a simulated world: one queue of events in the order of a simulated time, processes that take turns, hosts
-// with clocks of their own, and a network between them that delays, loses and repeats messages.
+// Package engine is a deterministic discrete-event simulator. It provides an event queue in simulated time, cooperative processes, hosts with independent clocks, and a network that delays, drops and duplicates messages.
 //
-// Everything happens on one goroutine at a time and depends on the seed alone, so that a run can be repeated exactly. It knows
-// nothing of databases, and it judges nothing.
+// Only one goroutine runs at a time and all randomness comes from the seed, so a run can be reproduced exactly. The package is not specific to databases.
 package engine
 
 import (
@@ -14,38 +12,38 @@ import (
 	"time"
 )
 
-// maxEvents bounds a run: the longest have some hundred thousand.
+// maxEvents limits a run. The longest runs have a few hundred thousand events.
 const maxEvents = 1_000_000
 
-// Epoch is the real time at which simulated time begins: any fixed one would do.
+// epoch is the arbitrary wall-clock time at which simulated time starts.
 var epoch = time.Unix(1_800_000_000, 0).UTC()
 
-// World is the queue and the time.
+// World holds the event queue and the simulated clock.
 type World struct {
-	// Rand is the world's only source of chance.
+	// Rand is the simulation's only source of randomness.
 	Rand *rand.Rand
-	// Check is called after each event; a run ends with its first error. Nil checks nothing.
+	// Check, if not nil, is called after each event. The run ends at its first error.
 	Check func() error
-	// Noise makes messages late, lost and repeated; see Noise.
+	// Noise configures message delay, loss and duplication.
 	Noise Noise
 
-	now    time.Duration
-	queue  queue
-	seq    uint64
-	events int
-	cut    map[link]bool
-	actors []*Actor
+	now     time.Duration
+	queue   queue
+	seq     uint64
+	events  int
+	blocked map[link]bool
+	actors  []*Actor
 }
 
-// New makes an empty world.
+// New creates an empty simulation.
 func New(seed uint64) *World {
-	return &World{Rand: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), cut: map[link]bool{}}
+	return &World{Rand: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), blocked: map[link]bool{}}
 }
 
-// Now is the simulated time since the beginning.
+// Now returns the simulated time since the start.
 func (w *World) Now() time.Duration { return w.now }
 
-// Between draws a duration from [from, to).
+// Between returns a random duration in [from, to).
 func (w *World) Between(from, to time.Duration) time.Duration {
 	if to <= from {
 		return from
@@ -53,15 +51,15 @@ func (w *World) Between(from, to time.Duration) time.Duration {
 	return from + time.Duration(w.Rand.Int64N(int64(to-from)))
 }
 
-// Chance is true with probability p.
+// Chance returns true with probability p.
 func (w *World) Chance(p float64) bool { return p > 0 && w.Rand.Float64() < p }
 
 type event struct {
-	at    time.Duration
-	seq   uint64
-	actor *Actor // nil for the world's own
-	life  int
-	do    func()
+	at          time.Duration
+	seq         uint64
+	actor       *Actor // nil if not tied to an actor
+	incarnation int
+	do          func()
 }
 
 type queue []event
@@ -72,10 +70,10 @@ func (q queue) Less(i, j int) bool {
 }
 func (q queue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 
-// Push is heap's.
+// Push implements heap.Interface.
 func (q *queue) Push(x any) { *q = append(*q, x.(event)) }
 
-// Pop is heap's.
+// Pop implements heap.Interface.
 func (q *queue) Pop() any {
 	old := *q
 	e := old[len(old)-1]
@@ -84,33 +82,33 @@ func (q *queue) Pop() any {
 	return e
 }
 
-// After lets something happen d from now, whoever lives then.
+// After schedules do to run after d, independently of any actor.
 func (w *World) After(d time.Duration, do func()) { w.push(nil, w.now+max(0, d), do) }
 
 func (w *World) push(a *Actor, at time.Duration, do func()) {
 	w.seq++
 	e := event{at: at, seq: w.seq, actor: a, do: do}
 	if a != nil {
-		e.life = a.life
+		e.incarnation = a.incarnation
 	}
 	heap.Push(&w.queue, e)
 }
 
-// Run lets time pass until the end, until done says so, or until a check fails. All processes are ended then.
+// Run processes events until time end, until done returns true, or until Check fails. It then stops all processes.
 func (w *World) Run(end time.Duration, done func() bool) error {
 	defer w.close()
 	for len(w.queue) > 0 && w.now < end && !done() {
 		if w.events++; w.events > maxEvents {
-			return fmt.Errorf("more than %d events until %v: something never rests", maxEvents, w.now)
+			return fmt.Errorf("more than %d events by %v; possible livelock", maxEvents, w.now)
 		}
 		e := heap.Pop(&w.queue).(event)
 		w.now = max(w.now, e.at)
 		if a := e.actor; a != nil {
-			if !a.up || a.life != e.life {
+			if !a.up || a.incarnation != e.incarnation {
 				continue
 			}
 			if a.Paused() {
-				a.missed = append(a.missed, e.do)
+				a.deferred = append(a.deferred, e.do)
 				continue
 			}
 		}
@@ -130,113 +128,115 @@ func (w *World) close() {
 	}
 }
 
-// Host is a machine: its network and its clock.
+// Host is a machine with its own network address and clock.
 type Host struct {
 	Name string
-	// Rate is how fast its clock runs, 1 being right; Offset how far it was off at the beginning.
+	// Rate is the clock speed, where 1 is accurate. Offset is the initial clock error.
 	Rate   float64
 	Offset time.Duration
 }
 
-// Boot is the time since the host was started, by its own clock.
-func (h *Host) Boot(w *World) time.Duration { return time.Hour + time.Duration(float64(w.now)*h.Rate) }
+// Uptime returns the time since boot according to the host's clock.
+func (h *Host) Uptime(w *World) time.Duration {
+	return time.Hour + time.Duration(float64(w.now)*h.Rate)
+}
 
-// Wall is the time of day, by the host's own clock.
+// Wall returns the host's wall-clock time.
 func (h *Host) Wall(w *World) time.Time {
 	return epoch.Add(h.Offset + time.Duration(float64(w.now)*h.Rate))
 }
 
-// Actor is a program on a host: it lives, dies and is started again, and may stand still.
+// Actor is a simulated OS process on a host. It can be started, paused, killed and restarted.
 type Actor struct {
 	Name string
 	Host *Host
 
-	w      *World
-	up     bool
-	life   int
-	until  time.Duration // paused until then
-	missed []func()
-	procs  map[*Proc]struct{}
-	order  []*Proc
+	w           *World
+	up          bool
+	incarnation int
+	pausedUntil time.Duration
+	deferred    []func()
+	procs       map[*Proc]struct{}
+	order       []*Proc
 }
 
-// Actor makes a program that does not run yet.
+// Actor creates an actor that is not yet started.
 func (w *World) Actor(name string, h *Host) *Actor {
 	a := &Actor{Name: name, Host: h, w: w, procs: map[*Proc]struct{}{}}
 	w.actors = append(w.actors, a)
 	return a
 }
 
-// Up says whether the program runs; a paused one does.
+// Up reports whether the actor is running or paused.
 func (a *Actor) Up() bool { return a.up }
 
-// Life is a number that changes whenever it is started.
-func (a *Actor) Life() int { return a.life }
+// Incarnation returns a number that increases each time the actor is started.
+func (a *Actor) Incarnation() int { return a.incarnation }
 
-// Start starts the program.
-func (a *Actor) Start() { a.up, a.until = true, 0; a.life++ }
+// Start starts the actor.
+func (a *Actor) Start() { a.up, a.pausedUntil = true, 0; a.incarnation++ }
 
-// Kill ends the program at once, with all its processes.
+// Kill immediately stops the actor and all its processes.
 func (a *Actor) Kill() { a.end(); a.up = false }
 
 func (a *Actor) end() {
-	a.missed = nil
+	a.deferred = nil
 	procs := a.order
 	a.order = nil
 	for _, p := range procs {
-		if _, lives := a.procs[p]; lives {
+		if _, alive := a.procs[p]; alive {
 			delete(a.procs, p)
 			p.stop()
 		}
 	}
 }
 
-// Pause lets the program stand still for a while: what comes meanwhile waits.
+// Pause suspends the actor for d. Its events are deferred until it resumes.
 func (a *Actor) Pause(d time.Duration) {
-	a.until = max(a.until, a.w.now+d)
+	a.pausedUntil = max(a.pausedUntil, a.w.now+d)
 	a.w.After(d, a.resume)
 }
 
-// Paused says whether it stands still.
-func (a *Actor) Paused() bool { return a.w.now < a.until }
+// Paused reports whether the actor is suspended.
+func (a *Actor) Paused() bool { return a.w.now < a.pausedUntil }
 
-// Resumed is when it went on after it had last stood still; 0 if it never did since it was started.
-func (a *Actor) Resumed() time.Duration { return a.until }
+// ResumedAt returns the end time of the last pause, or 0 if the actor has not been paused since it started.
+func (a *Actor) ResumedAt() time.Duration { return a.pausedUntil }
 
 func (a *Actor) resume() {
 	if a.Paused() {
 		return
 	}
-	missed := a.missed
-	a.missed = nil
-	for _, do := range missed {
+	deferred := a.deferred
+	a.deferred = nil
+	for _, do := range deferred {
 		a.w.push(a, a.w.now, do)
 	}
 }
 
-// After lets the program do something d from now by its own clock, if it still lives then.
+// After schedules do to run after d on the actor's clock, unless the actor is killed first.
 func (a *Actor) After(d time.Duration, do func()) {
 	a.w.push(a, a.w.now+time.Duration(float64(max(0, d))/a.Host.Rate), do)
 }
 
-// errEnded unwinds the stack of a process whose program was killed.
+// errEnded unwinds the stack of a process whose actor was killed.
 var errEnded = errors.New("the process was ended")
 
-// Proc is a process of a program: code that can wait. Only one runs at a time.
+// Proc is a cooperative process (coroutine) of an actor. Only one runs at a time.
 type Proc struct {
-	// Actor is the program.
+	// Actor owns the process.
 	Actor *Actor
 
 	w        *World
 	next     func() (struct{}, bool)
 	stop     func()
 	yield    func(struct{}) bool
-	waits    uint64 // the number of the present wait, so that late alarms wake nobody
+	waits    uint64 // identifies the current wait, so that stale wakeups are ignored
 	deadline time.Duration
 }
 
 // Spawn starts a process.
-func (a *Actor) Spawn(code func(p *Proc)) *Proc {
+func (a *Actor) Spawn(fn func(p *Proc)) *Proc {
 	p := &Proc{Actor: a, w: a.w, deadline: 1<<63 - 1}
 	p.next, p.stop = iter.Pull(func(yield func(struct{}) bool) {
 		p.yield = yield
@@ -245,7 +245,7 @@ func (a *Actor) Spawn(code func(p *Proc)) *Proc {
 				panic(r)
 			}
 		}()
-		code(p)
+		fn(p)
 	})
 	a.procs[p] = struct{}{}
 	a.order = append(a.order, p)
@@ -254,45 +254,45 @@ func (a *Actor) Spawn(code func(p *Proc)) *Proc {
 }
 
 func (p *Proc) resume() {
-	if _, lives := p.Actor.procs[p]; !lives {
+	if _, alive := p.Actor.procs[p]; !alive {
 		return
 	}
 	if _, more := p.next(); !more {
 		delete(p.Actor.procs, p)
-		p.Actor.tidy()
+		p.Actor.compactProcs()
 	}
 }
 
-// tidy forgets processes that have ended, now and then.
-func (a *Actor) tidy() {
+// compactProcs removes finished processes from a.order once enough have accumulated.
+func (a *Actor) compactProcs() {
 	if len(a.order) < 2*len(a.procs)+16 {
 		return
 	}
 	var kept []*Proc
 	for _, p := range a.order {
-		if _, lives := a.procs[p]; lives {
+		if _, alive := a.procs[p]; alive {
 			kept = append(kept, p)
 		}
 	}
 	a.order = kept
 }
 
-// End ends the process; it must not be the one that runs.
+// End stops the process. A process must not call End on itself.
 func (p *Proc) End() {
-	if _, lives := p.Actor.procs[p]; lives {
+	if _, alive := p.Actor.procs[p]; alive {
 		delete(p.Actor.procs, p)
 		p.stop()
 	}
 }
 
-// park gives up the turn until the process is resumed.
+// park yields until the process is resumed.
 func (p *Proc) park() {
 	if !p.yield(struct{}{}) {
 		panic(errEnded)
 	}
 }
 
-// Sleep waits for d by the host's clock.
+// Sleep waits for d on the host's clock.
 func (p *Proc) Sleep(d time.Duration) {
 	p.alarm(d)
 	p.park()
@@ -311,18 +311,18 @@ func (p *Proc) wake(n uint64) {
 	}
 }
 
-// Late says whether the caller of this process has given up waiting.
-func (p *Proc) Late() bool { return p.w.now >= p.deadline }
+// DeadlineExceeded reports whether the Call that started this process has timed out.
+func (p *Proc) DeadlineExceeded() bool { return p.w.now >= p.deadline }
 
-// Until waits, looking every now and then, until cond holds; false if d is over, or the caller has given up, before.
-func (p *Proc) Until(d, every time.Duration, cond func() bool) bool {
-	end := p.Actor.Host.Boot(p.w) + d
+// Until polls cond at the given interval until it is true. It returns false if d elapses or the caller's deadline passes first.
+func (p *Proc) Until(d, interval time.Duration, cond func() bool) bool {
+	end := p.Actor.Host.Uptime(p.w) + d
 	for !cond() {
-		left := end - p.Actor.Host.Boot(p.w)
-		if left <= 0 || p.Late() {
+		left := end - p.Actor.Host.Uptime(p.w)
+		if left <= 0 || p.DeadlineExceeded() {
 			return false
 		}
-		p.Sleep(max(min(every, left), time.Microsecond)) // clocks are rounded: time must pass
+		p.Sleep(max(min(interval, left), time.Microsecond)) // always advance time despite clock rounding
 	}
 	return true
 }
@@ -335,7 +335,7 @@ type waiter struct {
 	n uint64
 }
 
-// Fire wakes all that wait.
+// Fire wakes all waiting processes.
 func (s *Signal) Fire() {
 	waiting := s.waiting
 	s.waiting = nil

@@ -11,10 +11,10 @@ import (
 
 const second = time.Second
 
-// pair is a world with two programs on two hosts.
+// pair returns a simulation with two actors on two hosts.
 func pair() (w *engine.World, a, b *engine.Actor) {
 	w = engine.New(1)
-	w.Noise = engine.Noise{Least: time.Millisecond, Most: 2 * time.Millisecond}
+	w.Noise = engine.Noise{MinDelay: time.Millisecond, MaxDelay: 2 * time.Millisecond}
 	a, b = w.Actor("a", &engine.Host{Name: "ha", Rate: 1}), w.Actor("b", &engine.Host{Name: "hb", Rate: 1})
 	a.Start()
 	b.Start()
@@ -28,26 +28,26 @@ func run(t *testing.T, w *engine.World) {
 	}
 }
 
-// noted is the order in which things happened, with the time of each in tenths of a second.
-type noted struct {
+// recorder records events in order, with their times truncated to tenths of a second.
+type recorder struct {
 	w    *engine.World
 	list []string
 }
 
-func (n *noted) note(what string) {
+func (n *recorder) note(what string) {
 	n.list = append(n.list, n.w.Now().Truncate(100*time.Millisecond).String()+" "+what)
 }
 
-func (n *noted) want(t *testing.T, want ...string) {
+func (n *recorder) want(t *testing.T, want ...string) {
 	t.Helper()
 	if !slices.Equal(n.list, want) {
-		t.Errorf("it went %q, not %q", n.list, want)
+		t.Errorf("got %q, want %q", n.list, want)
 	}
 }
 
 func TestOrder(t *testing.T) {
 	w, a, _ := pair()
-	n := &noted{w: w}
+	n := &recorder{w: w}
 	w.After(2*second, func() { n.note("two") })
 	w.After(second, func() { n.note("one") })
 	w.After(second, func() { n.note("one again") })
@@ -60,9 +60,9 @@ func TestOrder(t *testing.T) {
 	n.want(t, "0s begins", "1s one", "1s one again", "1.5s wakes", "2s two")
 }
 
-func TestPauseAndDeath(t *testing.T) {
+func TestPauseAndKill(t *testing.T) {
 	w, a, b := pair()
-	n := &noted{w: w}
+	n := &recorder{w: w}
 	a.Spawn(func(p *engine.Proc) {
 		p.Sleep(second)
 		n.note("a wakes late")
@@ -86,13 +86,13 @@ func TestClocks(t *testing.T) {
 	w := engine.New(1)
 	a := w.Actor("a", &engine.Host{Name: "fast", Rate: 2, Offset: time.Hour})
 	a.Start()
-	n := &noted{w: w}
+	n := &recorder{w: w}
 	a.Spawn(func(p *engine.Proc) {
-		boot, wall := a.Host.Boot(w), a.Host.Wall(w)
+		boot, wall := a.Host.Uptime(w), a.Host.Wall(w)
 		p.Sleep(4 * second)
 		n.note("four seconds of its own are over")
-		if a.Host.Boot(w)-boot != 4*second || a.Host.Wall(w).Sub(wall) != 4*second {
-			t.Errorf("its clocks say %v and %v", a.Host.Boot(w)-boot, a.Host.Wall(w).Sub(wall))
+		if a.Host.Uptime(w)-boot != 4*second || a.Host.Wall(w).Sub(wall) != 4*second {
+			t.Errorf("the host's clocks advanced by %v and %v", a.Host.Uptime(w)-boot, a.Host.Wall(w).Sub(wall))
 		}
 	})
 	run(t, w)
@@ -101,7 +101,7 @@ func TestClocks(t *testing.T) {
 
 func TestCall(t *testing.T) {
 	w, a, b := pair()
-	n := &noted{w: w}
+	n := &recorder{w: w}
 	runs := 0
 	call := func(p *engine.Proc) (int, error) {
 		return engine.Call(p, b, second, func(q *engine.Proc) (int, error) {
@@ -113,37 +113,37 @@ func TestCall(t *testing.T) {
 		if v, err := call(p); v != 1 || err != nil {
 			t.Errorf("a call: %v, %v", v, err)
 		}
-		w.Cut("hb", "ha") // the question arrives, the answer does not
-		if _, err := call(p); !errors.Is(err, engine.ErrSilent) || runs != 2 {
-			t.Errorf("a lost answer: %v after %d runs", err, runs)
+		w.Block("hb", "ha") // the request arrives, but the response is lost
+		if _, err := call(p); !errors.Is(err, engine.ErrTimeout) || runs != 2 {
+			t.Errorf("lost response: %v after %d runs", err, runs)
 		}
-		w.Mend("hb", "ha")
-		w.Cut("ha", "hb")
-		if _, err := call(p); !errors.Is(err, engine.ErrSilent) || runs != 2 {
-			t.Errorf("a lost question: %v after %d runs", err, runs)
+		w.Unblock("hb", "ha")
+		w.Block("ha", "hb")
+		if _, err := call(p); !errors.Is(err, engine.ErrTimeout) || runs != 2 {
+			t.Errorf("lost request: %v after %d runs", err, runs)
 		}
-		w.Mend("ha", "hb")
+		w.Unblock("ha", "hb")
 		b.Kill()
 		if _, err := call(p); !errors.Is(err, engine.ErrRefused) {
-			t.Errorf("nobody listens: %v", err)
+			t.Errorf("killed actor: %v", err)
 		}
 		b.Start()
-		w.Noise.Repeat = 1
+		w.Noise.Duplicate = 1
 		if _, err := call(p); err != nil || runs < 3 {
-			t.Errorf("a repeated question: %v after %d runs", err, runs)
+			t.Errorf("duplicated request: %v after %d runs", err, runs)
 		}
 		n.note("done")
 	})
 	run(t, w)
 	n.want(t, "2s done")
 	if runs < 4 {
-		t.Errorf("the question was not repeated: %d runs", runs)
+		t.Errorf("the request was not duplicated: %d runs", runs)
 	}
 }
 
 func TestSignal(t *testing.T) {
 	w, a, _ := pair()
-	n := &noted{w: w}
+	n := &recorder{w: w}
 	var s engine.Signal
 	a.Spawn(func(p *engine.Proc) {
 		p.Wait(&s, 10*second)
@@ -164,13 +164,13 @@ func TestSignal(t *testing.T) {
 	n.want(t, "2s woken", "3s not woken", "4s until four")
 }
 
-// TestRestless: a world in which something goes on without time passing ends with an error, and not never.
-func TestRestless(t *testing.T) {
+// TestLivelockIsDetected checks that Run fails instead of hanging when events keep firing without time advancing.
+func TestLivelockIsDetected(t *testing.T) {
 	w := engine.New(1)
 	var again func()
 	again = func() { w.After(0, again) }
 	again()
 	if err := w.Run(time.Minute, func() bool { return false }); err == nil {
-		t.Error("it came to an end")
+		t.Error("Run returned no error")
 	}
 }

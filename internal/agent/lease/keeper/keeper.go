@@ -1,8 +1,6 @@
-// Package keeper does what package lease decides: it keeps the lease in the topology, asks the shard's other tablets, and has
-// the server fenced when the reign cannot be proven any more.
+// Package keeper executes the actions of package lease. It renews the lease in the topology, requests lease grants from the shard's other tablets, and fences the server when leadership can no longer be confirmed.
 //
-// It decides nothing itself, and never waits for anybody before it has a server fenced: neither for the topology, nor for
-// other tablets, nor for what else is being done to the server.
+// Fencing never waits for the topology, for other tablets or for other operations on the server.
 package keeper
 
 import (
@@ -29,37 +27,37 @@ import (
 )
 
 const (
-	// lookEvery is the longest time between two looks at the clock: timers stand still with a machine that is suspended.
-	lookEvery = 100 * time.Millisecond
-	// askTime bounds a question to another tablet: longer answers come too late for the pauses in which they are asked.
-	askTime = time.Second
-	// conflicts is how often taking the lease is begun anew because a record changed in the middle.
-	conflicts = 3
+	// maxTickInterval is the longest time between clock reads. Polling is needed because timers stop while the host is suspended.
+	maxTickInterval = 100 * time.Millisecond
+	// grantRequestTimeout bounds a grant request. A slower response would be too late, given the interval between requests.
+	grantRequestTimeout = time.Second
+	// maxAcquireAttempts limits the attempts to acquire the lease when a record changes concurrently.
+	maxAcquireAttempts = 3
 )
 
-// Config says for whom the lease is kept.
+// Config configures a Keeper.
 type Config struct {
 	Alias, Keyspace, Shard string
-	// Lease is how long the lease lives after its last renewal.
+	// Lease is the lease TTL.
 	Lease time.Duration
-	// Topo is the way to the topology, used for nothing else, so that nothing holds a renewal up.
+	// Topo is a dedicated topology connection, so that other requests cannot delay a renewal.
 	Topo *topo.Topo
-	// Ask asks another tablet to confirm the reign of a term; seen says that it was seen to, see lease.Promised. Its error is why it cannot be asked.
-	Ask func(ctx context.Context, alias string, term uint64) (answer *tabletv1.ConfirmReignResponse, seen bool, err error)
-	// Fence closes the server. It is called for one lapse at a time.
-	Fence func(ctx context.Context, term uint64, why string)
-	// Changed is told that the answer of Holds may be another now. It must not block.
+	// RequestGrant requests a lease grant for a term from another tablet. See lease.Granted for the meaning of inferred. It returns an error if the tablet is unreachable.
+	RequestGrant func(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmReignResponse, inferred bool, err error)
+	// Fence fences the server. Calls are serialized.
+	Fence func(ctx context.Context, term uint64, reason string)
+	// Changed is called when the result of Holds may have changed. It must not block.
 	Changed func()
 	// Now is the clock; Boottime if nil.
 	Now func() lease.Instant
 	Log *slog.Logger
 }
 
-// Boottime is the time since the machine was started, in which it was suspended included.
+// Boottime returns the time since boot, including any time the host was suspended.
 func Boottime() lease.Instant {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic("the kernel has no clock: " + err.Error()) // it cannot fail for a clock that exists
+		panic("read CLOCK_BOOTTIME: " + err.Error()) // it cannot fail for a clock that exists
 	}
 	return lease.Instant(ts.Nano())
 }
@@ -68,27 +66,26 @@ func Boottime() lease.Instant {
 type Keeper struct {
 	cfg         Config
 	incarnation string
-	wake        chan struct{} // looks at the clock now
-	work        chan struct{} // there are requests
+	wake        chan struct{} // wakes tickLoop
+	work        chan struct{} // wakes requestLoop
 	fences      chan lease.Fence
 
-	mu       sync.Mutex
-	core     *lease.Core
-	requests []lease.Action
-	asks     []lease.Ask
-	changed  chan struct{} // closed and replaced when Holds may have changed
-	held     bool
-	lapsedAt time.Time
-	why      string
+	mu            sync.Mutex
+	core          *lease.Core
+	requests      []lease.Action
+	grantRequests []lease.RequestGrants
+	changed       chan struct{} // closed and replaced when Holds may have changed
+	held          bool
+	lapsedAt      time.Time
+	lapseReason   string
 
-	// id is the lease in the topology, away that the topology did not answer, refusal why it refused the lease the last time;
-	// only the worker uses them.
-	id      topo.LeaseID
-	away    bool
-	refusal string
+	// id is the topology's lease ID. topoUnreachable is true if the last request failed, and refusal is the last reason for denying the lease. Only requestLoop uses these fields.
+	id              topo.LeaseID
+	topoUnreachable bool
+	refusal         string
 }
 
-// New makes a keeper of a tablet that does not reign. Run must run for it to do anything.
+// New creates an idle Keeper. It does nothing until Run is called.
 func New(cfg Config) *Keeper {
 	if cfg.Now == nil {
 		cfg.Now = Boottime
@@ -99,40 +96,42 @@ func New(cfg Config) *Keeper {
 	}
 }
 
-// Run works until ctx ends. It does not give the lease back then: the server reigns on, and the next agent goes on with it.
+// Run maintains the lease until ctx is done. It does not release the lease on exit, because the server remains primary and the next agent takes over.
 func (k *Keeper) Run(ctx context.Context) {
 	var group errgroup.Group
-	group.Go(func() error { k.watchClock(ctx); return nil })
-	group.Go(func() error { k.serve(ctx); return nil })
-	group.Go(func() error { k.fence(ctx); return nil })
+	group.Go(func() error { k.tickLoop(ctx); return nil })
+	group.Go(func() error { k.requestLoop(ctx); return nil })
+	group.Go(func() error { k.fenceLoop(ctx); return nil })
 	_ = group.Wait() // none of them fails
 }
 
-// Seek says that the tablet is to reign in a term; open, that its server is open in it already. It may be repeated.
-func (k *Keeper) Seek(term uint64, open bool) { k.step(lease.Seek{Term: term, Open: open}) }
+// Campaign designates the tablet as primary in term. writable means that its server already accepts writes in that term. It is idempotent.
+func (k *Keeper) Campaign(term uint64, writable bool) {
+	k.step(lease.Campaign{Term: term, Writable: writable})
+}
 
-// Retire says that the tablet is not to reign.
-func (k *Keeper) Retire() { k.step(lease.Retire{}) }
+// Resign gives up leadership and releases the lease.
+func (k *Keeper) Resign() { k.step(lease.Resign{}) }
 
-// Peers says which other tablets the shard has.
-func (k *Keeper) Peers(aliases []string) { k.step(lease.Peers{Aliases: aliases}) }
+// SetPeers sets the aliases of the shard's other tablets.
+func (k *Keeper) SetPeers(aliases []string) { k.step(lease.Peers{Aliases: aliases}) }
 
-// Holds says whether the tablet may have its server open in a term at this moment.
+// Holds reports whether the server may currently accept writes in term.
 func (k *Keeper) Holds(term uint64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.core.Holds(k.cfg.Now(), term)
 }
 
-// Lapsed says whether the reign of a term was proven once and is not now, so that the server may still be open.
+// Lapsed reports whether leadership in term was confirmed earlier but is not now, so that the server may still be writable.
 func (k *Keeper) Lapsed(term uint64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	v := k.core.View()
-	return v.Term == term && v.Phase == lease.Seeking && v.Lapsed != ""
+	return v.Term == term && v.Phase == lease.Acquiring && v.LapseReason != ""
 }
 
-// Await waits until Holds, or fails when ctx ends.
+// Await blocks until Holds is true or ctx is done.
 func (k *Keeper) Await(ctx context.Context, term uint64) error {
 	for {
 		k.mu.Lock()
@@ -149,7 +148,7 @@ func (k *Keeper) Await(ctx context.Context, term uint64) error {
 	}
 }
 
-// step tells the account of an event, and has done what follows from it.
+// step feeds an event to the state machine and dispatches the resulting actions.
 func (k *Keeper) step(e lease.Event) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -157,13 +156,13 @@ func (k *Keeper) step(e lease.Event) {
 	for _, action := range k.core.Step(now, e) {
 		switch a := action.(type) {
 		case lease.Fence:
-			k.lapsedAt, k.why = time.Now(), a.Why
+			k.lapsedAt, k.lapseReason = time.Now(), a.Reason
 			select {
 			case k.fences <- a:
-			default: // one is waiting to be done already
+			default: // a fence is already queued
 			}
-		case lease.Ask:
-			k.asks = append(k.asks, a)
+		case lease.RequestGrants:
+			k.grantRequests = append(k.grantRequests, a)
 		default:
 			k.requests = append(k.requests, a)
 		}
@@ -176,32 +175,32 @@ func (k *Keeper) step(e lease.Event) {
 		k.cfg.Changed()
 	}
 	if len(k.requests) > 0 {
-		poke(k.work)
+		notify(k.work)
 	}
-	poke(k.wake)
+	notify(k.wake)
 }
 
-func poke(c chan struct{}) {
+func notify(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// watchClock tells the account what time it is when it wants to know, and sends its questions.
-func (k *Keeper) watchClock(ctx context.Context) {
-	timer := time.NewTimer(lookEvery)
+// tickLoop delivers ticks to the state machine and sends its grant requests.
+func (k *Keeper) tickLoop(ctx context.Context) {
+	timer := time.NewTimer(maxTickInterval)
 	defer timer.Stop()
 	for {
 		k.mu.Lock()
-		asks := k.asks
-		k.asks = nil
+		grantRequests := k.grantRequests
+		k.grantRequests = nil
 		next, busy := k.core.Next()
-		wait := min(next.Sub(k.cfg.Now()), lookEvery)
+		wait := min(next.Sub(k.cfg.Now()), maxTickInterval)
 		k.mu.Unlock()
-		for _, a := range asks {
+		for _, a := range grantRequests {
 			for _, alias := range a.Aliases {
-				go k.ask(ctx, a.Term, alias)
+				go k.requestGrant(ctx, a.Term, alias)
 			}
 		}
 		if busy && wait <= 0 {
@@ -223,37 +222,37 @@ func (k *Keeper) watchClock(ctx context.Context) {
 	}
 }
 
-// ask asks one tablet. At most askTime/AskEvery questions to a tablet are under way at once.
-func (k *Keeper) ask(ctx context.Context, term uint64, alias string) {
+// requestGrant requests a grant from one tablet. At most grantRequestTimeout/lease.RetryInterval requests per tablet are in flight.
+func (k *Keeper) requestGrant(ctx context.Context, term uint64, alias string) {
 	sent := k.cfg.Now()
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, grantRequestTimeout)
 	defer cancel()
-	answer, seen, err := k.cfg.Ask(ctx, alias, term)
+	resp, inferred, err := k.cfg.RequestGrant(ctx, alias, term)
 	switch {
 	case err != nil:
-		k.step(lease.Refused{Term: term, Alias: alias, Why: err.Error()})
-	case answer.ConfirmedFor == nil:
-		k.step(lease.Refused{Term: term, Alias: alias, Newer: answer.GetNewerTerm(), Why: answer.GetRefusal()})
+		k.step(lease.Refused{Term: term, Alias: alias, Reason: err.Error()})
+	case resp.ConfirmedFor == nil:
+		k.step(lease.Refused{Term: term, Alias: alias, Newer: resp.GetNewerTerm(), Reason: resp.GetRefusal()})
 	default:
-		k.step(lease.Promised{Term: term, Alias: alias, Sent: sent, For: answer.GetConfirmedFor().AsDuration(), Seen: seen})
+		k.step(lease.Granted{Term: term, Alias: alias, Sent: sent, For: resp.GetConfirmedFor().AsDuration(), Inferred: inferred})
 	}
 }
 
-// fence has the server fenced.
-func (k *Keeper) fence(ctx context.Context) {
+// fenceLoop executes Fence actions until ctx is done.
+func (k *Keeper) fenceLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case a := <-k.fences:
-			k.cfg.Log.Error("reign_lapsed", "term", a.Term, "reason", a.Why)
-			k.cfg.Fence(ctx, a.Term, a.Why)
+			k.cfg.Log.Error("reign_lapsed", "term", a.Term, "reason", a.Reason)
+			k.cfg.Fence(ctx, a.Term, a.Reason)
 		}
 	}
 }
 
-// serve makes the requests to the topology, one after the other.
-func (k *Keeper) serve(ctx context.Context) {
+// requestLoop sends the queued topology requests one at a time.
+func (k *Keeper) requestLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -275,68 +274,68 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 	defer cancel()
 	sent := k.cfg.Now()
 	switch a := action.(type) {
-	case lease.Take:
-		err := k.take(ctx, a.Term)
+	case lease.Acquire:
+		err := k.acquire(ctx, a.Term)
 		switch {
 		case err == nil:
-			k.back()
+			k.markReachable()
 			k.refusal = ""
 			k.cfg.Log.Info("lease_taken", "term", a.Term)
-			k.step(lease.Kept{Attempt: a.Attempt, Sent: sent})
+			k.step(lease.Renewed{Attempt: a.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrDeposed):
-			k.step(lease.Barred{Attempt: a.Attempt, Deposed: true, Why: err.Error()})
-		case errors.Is(err, topo.ErrEnding), errors.Is(err, topo.ErrBarred), errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
+			k.step(lease.Denied{Attempt: a.Attempt, Deposed: true, Reason: err.Error()})
+		case errors.Is(err, topo.ErrLeaseRevoked), errors.Is(err, topo.ErrTermNotStarted), errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
 			if k.refusal != err.Error() {
 				k.cfg.Log.Warn("lease_refused", "term", a.Term, "error", err)
 			}
 			k.refusal = err.Error()
-			k.step(lease.Barred{Attempt: a.Attempt, Ending: errors.Is(err, topo.ErrEnding), Why: err.Error()})
+			k.step(lease.Denied{Attempt: a.Attempt, Revoked: errors.Is(err, topo.ErrLeaseRevoked), Reason: err.Error()})
 		default:
-			k.failed(ctx, a.Attempt, err)
+			k.markUnreachable(ctx, a.Attempt, err)
 		}
 	case lease.Renew:
 		_, err := k.cfg.Topo.KeepAlive(ctx, k.id)
 		switch {
 		case err == nil:
-			k.back()
-			k.step(lease.Kept{Attempt: a.Attempt, Sent: sent})
+			k.markReachable()
+			k.step(lease.Renewed{Attempt: a.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrNotFound):
 			k.id = 0
-			k.back()
+			k.markReachable()
 			k.step(lease.Lost(a))
 		default:
-			k.failed(ctx, a.Attempt, err)
+			k.markUnreachable(ctx, a.Attempt, err)
 		}
 	case lease.Release:
 		k.release(ctx)
 	}
 }
 
-// failed notes that the topology did not answer; the log hears of it once.
-func (k *Keeper) failed(ctx context.Context, attempt uint64, err error) {
-	if !k.away && !errors.Is(ctx.Err(), context.Canceled) {
-		k.cfg.Log.Warn("the topology does not answer for the lease; the other tablets of the shard are asked", "error", err)
+// markUnreachable records a failed topology request. It logs once per outage.
+func (k *Keeper) markUnreachable(ctx context.Context, attempt uint64, err error) {
+	if !k.topoUnreachable && !errors.Is(ctx.Err(), context.Canceled) {
+		k.cfg.Log.Warn("lease request to the topology failed; requesting lease grants from the shard's other tablets", "error", err)
 	}
-	k.away = true
+	k.topoUnreachable = true
 	k.step(lease.Failed{Attempt: attempt})
 }
 
-func (k *Keeper) back() {
-	if k.away {
-		k.cfg.Log.Info("the topology answers again for the lease")
+func (k *Keeper) markReachable() {
+	if k.topoUnreachable {
+		k.cfg.Log.Info("lease requests to the topology are succeeding again")
 	}
-	k.away = false
+	k.topoUnreachable = false
 }
 
-// take hangs the shard's lease on a new lease of the topology.
-func (k *Keeper) take(ctx context.Context, term uint64) error {
+// acquire creates a topology lease and attaches the shard's lease key to it.
+func (k *Keeper) acquire(ctx context.Context, term uint64) error {
 	k.release(ctx)
 	id, err := k.cfg.Topo.Grant(ctx, k.cfg.Lease)
 	if err != nil {
 		return err
 	}
 	k.id = id
-	for range conflicts {
+	for range maxAcquireAttempts {
 		err = k.cfg.Topo.AcquireLease(ctx, k.cfg.Keyspace, k.cfg.Shard, &topov1.Lease{
 			Alias: &k.cfg.Alias, Term: &term, Incarnation: &k.incarnation, AcquiredAt: timestamppb.Now(),
 		}, id)
@@ -350,25 +349,25 @@ func (k *Keeper) take(ctx context.Context, term uint64) error {
 	return err
 }
 
-// release gives the lease back. If the topology cannot be reached it ends by itself.
+// release revokes the lease. If the topology is unreachable, the lease is left to expire.
 func (k *Keeper) release(ctx context.Context) {
 	if k.id == 0 {
 		return
 	}
 	if err := k.cfg.Topo.Revoke(ctx, k.id); err != nil && !errors.Is(err, topo.ErrNotFound) && ctx.Err() == nil {
-		k.cfg.Log.Warn("lease not given back; it ends by itself", "error", err)
+		k.cfg.Log.Warn("failed to release the lease; it will expire", "error", err)
 	}
 	k.id = 0
 }
 
-// Report says what the keeper knows, and by field path why it does not know the rest.
+// Report returns the lease status. For fields that it cannot fill, it adds a reason to unknowns, keyed by field path.
 func (k *Keeper) Report(unknowns map[string]string) *tabletv1.LeaseStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now, v := k.cfg.Now(), k.core.View()
 	s := &tabletv1.LeaseStatus{TopologyReachable: v.Reachable, Held: proto.Bool(v.Leased && now < v.LeaseEnd)}
 	if v.Reachable == nil {
-		unknowns["lease.topology_reachable"] = "this tablet has not asked for a lease"
+		unknowns["lease.topology_reachable"] = "this tablet has not requested a lease"
 	}
 	if v.Phase != lease.Idle {
 		s.Term = &v.Term
@@ -376,22 +375,22 @@ func (k *Keeper) Report(unknowns map[string]string) *tabletv1.LeaseStatus {
 	if s.GetHeld() {
 		s.Left = durationpb.New(v.LeaseEnd.Sub(now))
 	}
-	if v.Phase == lease.Reigning && now < v.Until {
+	if v.Phase == lease.Leading && now < v.Until {
 		s.ReignLeft = durationpb.New(v.Until.Sub(now))
 	}
-	if len(v.Promises)+len(v.Refusals) > 0 {
+	if len(v.Grants)+len(v.Refusals) > 0 {
 		s.Confirmations = confirmations(now, v)
 	}
 	if !k.lapsedAt.IsZero() {
-		s.LapsedAt, s.LapseReason = timestamppb.New(k.lapsedAt), &k.why
+		s.LapsedAt, s.LapseReason = timestamppb.New(k.lapsedAt), &k.lapseReason
 	}
 	return s
 }
 
 func confirmations(now lease.Instant, v lease.View) *tabletv1.Confirmations {
-	aliases := slices.Collect(maps.Keys(v.Promises))
+	aliases := slices.Collect(maps.Keys(v.Grants))
 	for alias := range v.Refusals {
-		if _, both := v.Promises[alias]; !both {
+		if _, both := v.Grants[alias]; !both {
 			aliases = append(aliases, alias)
 		}
 	}
@@ -399,11 +398,11 @@ func confirmations(now lease.Instant, v lease.View) *tabletv1.Confirmations {
 	out := &tabletv1.Confirmations{}
 	for _, alias := range aliases {
 		c := &tabletv1.Confirmation{Alias: proto.String(alias)}
-		if end, ok := v.Promises[alias]; ok && now < end {
+		if end, ok := v.Grants[alias]; ok && now < end {
 			c.Left = durationpb.New(end.Sub(now))
 		}
-		if why, ok := v.Refusals[alias]; ok {
-			c.Refusal = &why
+		if reason, ok := v.Refusals[alias]; ok {
+			c.Refusal = &reason
 		}
 		out.List = append(out.List, c)
 	}

@@ -21,13 +21,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
-// hung is a topology that can stop to answer.
-type hung struct {
+// hangingStore is a topology store that can be made unresponsive.
+type hangingStore struct {
 	topo.Store
 	silent atomic.Bool
 }
 
-func (h *hung) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
+func (h *hangingStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
 	if h.silent.Load() {
 		<-ctx.Done()
 		return 0, ctx.Err()
@@ -35,7 +35,7 @@ func (h *hung) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, e
 	return h.Store.KeepAlive(ctx, id)
 }
 
-func (h *hung) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
+func (h *hangingStore) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, error) {
 	if h.silent.Load() {
 		<-ctx.Done()
 		return 0, ctx.Err()
@@ -43,11 +43,10 @@ func (h *hung) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, erro
 	return h.Store.Grant(ctx, ttl)
 }
 
-// TestKeeper runs a keeper against a topology in memory, on a clock of its own: lease, outage with a tablet that confirms, a lonely
-// end, and the way back.
+// TestKeeper runs a keeper with an in-memory topology and a fake clock. It covers acquiring the lease, an outage bridged by grants, fencing when isolated, and recovery.
 func TestKeeper(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &hung{Store: mem.New()}
+		store := &hangingStore{Store: mem.New()}
 		defer store.Close()
 		tp := topo.New(store)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -55,25 +54,25 @@ func TestKeeper(t *testing.T) {
 		must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1), Primary: proto.String("zone1-1")}))
 		base := time.Now()
 		var confirms atomic.Bool
-		var lastPromise atomic.Int64
+		var lastGrant atomic.Int64
 		fenced := make(chan time.Duration, 1)
 		k := New(Config{
-			Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: reign.Lease, Topo: tp,
+			Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: reign.LeaseTTL, Topo: tp,
 			Now:     func() lease.Instant { return lease.Instant(time.Since(base)) },
 			Changed: func() {}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			Fence: func(context.Context, uint64, string) { fenced <- time.Since(base) },
-			Ask: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
+			RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
 				if !confirms.Load() {
-					return nil, false, errors.New("nobody there")
+					return nil, false, errors.New("peer unreachable")
 				}
-				lastPromise.Store(int64(time.Since(base)))
-				return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.Promise)}, false, nil
+				lastGrant.Store(int64(time.Since(base)))
+				return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
 			},
 		})
 		done := make(chan struct{})
 		go func() { k.Run(ctx); close(done) }()
-		k.Peers([]string{"zone1-2", "zone1-3"})
-		k.Seek(1, false)
+		k.SetPeers([]string{"zone1-2", "zone1-3"})
+		k.Campaign(1, false)
 		must(t, k.Await(ctx, 1))
 		if s := k.Report(map[string]string{}); !s.GetHeld() || !s.GetTopologyReachable() || s.GetTerm() != 1 || s.Confirmations != nil {
 			t.Errorf("with the lease: %v", s)
@@ -88,22 +87,22 @@ func TestKeeper(t *testing.T) {
 
 		confirms.Store(false)
 		at := <-fenced
-		if left := time.Duration(lastPromise.Load()) + reign.Promise - at; left <= 0 || left > reign.Promise/2 {
-			t.Errorf("fenced %v before the last promise was over", left)
+		if left := time.Duration(lastGrant.Load()) + reign.GrantTTL - at; left <= 0 || left > reign.GrantTTL/2 {
+			t.Errorf("fenced %v before the last grant expired", left)
 		}
 		if k.Holds(1) || !k.Lapsed(1) || k.Lapsed(2) {
-			t.Errorf("after the reign has lapsed: holds %v, lapsed %v, that of the next term %v", k.Holds(1), k.Lapsed(1), k.Lapsed(2))
+			t.Errorf("after the lapse: holds %v, lapsed %v, next term lapsed %v", k.Holds(1), k.Lapsed(1), k.Lapsed(2))
 		}
 
 		store.silent.Store(false)
 		must(t, k.Await(ctx, 1))
 		if k.Lapsed(1) {
-			t.Error("a reign that is proven again counts as lapsed")
+			t.Error("Lapsed is true after the lease was reacquired")
 		}
-		k.Retire()
+		k.Resign()
 		wait(time.Second)
 		if _, _, err := tp.Lease(ctx, "shop", "-80"); !errors.Is(err, topo.ErrNotFound) || k.Holds(1) {
-			t.Errorf("the lease of a tablet that does not reign: %v", err)
+			t.Errorf("lease after resigning: %v", err)
 		}
 		cancel()
 		<-done

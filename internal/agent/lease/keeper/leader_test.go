@@ -27,7 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// memberVariable makes this program be a member of etcd: its name, its directory, its URLs for clients and for members, and all members.
+// memberVariable makes the test binary run as an etcd member. Its value holds the name, data directory, client URL, peer URL and initial cluster.
 const memberVariable = "PELORUS_TEST_MEMBER"
 
 func TestMain(m *testing.M) {
@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runMember is the program of a member: it prints a line when it serves, and ends with its input.
+// runMember runs an etcd member. It prints a line when it is ready and returns when stdin is closed.
 func runMember(name, dir, clients, peers, cluster string) error {
 	c := embed.NewConfig()
 	c.Name, c.Dir, c.InitialCluster, c.UnsafeNoFsync = name, dir, cluster, true
@@ -111,7 +111,7 @@ func startMembers(t *testing.T, n int) []member {
 	return members
 }
 
-// leader waits until one of the members leads, and returns its place and the ids of all.
+// leader waits for an etcd leader, and returns its index and the IDs of all members.
 func leader(ctx context.Context, t *testing.T, members []member) (lead int, ids []uint64) {
 	t.Helper()
 	for {
@@ -130,7 +130,7 @@ func leader(ctx context.Context, t *testing.T, members []member) (lead int, ids 
 	}
 }
 
-// renewals is a topology that tells when requests were begun that have renewed a lease.
+// renewals is a topology store that reports the start time of each successful lease renewal.
 type renewals struct {
 	topo.Store
 	began chan time.Time
@@ -145,8 +145,8 @@ func (r renewals) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration
 	return left, err
 }
 
-// since waits for a renewal that was begun after a moment.
-func (r renewals) since(ctx context.Context, t *testing.T, moment time.Time) {
+// waitSince waits for a renewal that started after the given time.
+func (r renewals) waitSince(ctx context.Context, t *testing.T, moment time.Time) {
 	t.Helper()
 	for {
 		select {
@@ -160,9 +160,8 @@ func (r renewals) since(ctx context.Context, t *testing.T, moment time.Time) {
 	}
 }
 
-// TestChangeOfLeader has the members of etcd change their leader, at last by the death of one: the lease of a reign goes on and is never taken
-// anew, and no server is fenced.
-func TestChangeOfLeader(t *testing.T) {
+// TestLeaseSurvivesEtcdLeaderChange moves the etcd leader several times and then kills it. The primary must keep the same lease throughout, and its server must not be fenced.
+func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 	members := startMembers(t, 3)
 	var endpoints []string
 	for _, m := range members {
@@ -180,18 +179,18 @@ func TestChangeOfLeader(t *testing.T) {
 	must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1), Primary: proto.String("zone1-1")}))
 
 	k := New(Config{
-		// On a busy machine this test may stand still for longer than a reign usually lasts without a renewal.
-		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * reign.Lease, Topo: tp, Changed: func() {}, Log: log,
+		// On a busy machine this test may pause for longer than the default lease TTL.
+		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * reign.LeaseTTL, Topo: tp, Changed: func() {}, Log: log,
 		Fence: func(_ context.Context, _ uint64, why string) { t.Errorf("fenced: %s", why) },
-		Ask: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
-			return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.Promise)}, false, nil
+		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
+			return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
 		},
 	})
 	done := make(chan struct{})
 	go func() { k.Run(ctx); close(done) }()
 	defer func() { cancel(); <-done }()
-	k.Peers([]string{"zone1-2", "zone1-3"})
-	k.Seek(1, false)
+	k.SetPeers([]string{"zone1-2", "zone1-3"})
+	k.Campaign(1, false)
 	must(t, k.Await(ctx, 1))
 	_, taken, err := tp.Lease(ctx, "shop", "-80")
 	must(t, err)
@@ -207,8 +206,8 @@ func TestChangeOfLeader(t *testing.T) {
 		_, err := members[lead].client.MoveLeader(ctx, ids[(lead+1)%len(ids)])
 		must(t, err)
 		moved := time.Now()
-		renewed.since(ctx, t, moved)
-		t.Logf("member %d leads no more; the lease was renewed within %s", lead, time.Since(moved))
+		renewed.waitSince(ctx, t, moved)
+		t.Logf("leadership moved from member %d; the lease was renewed within %s", lead, time.Since(moved))
 		same("a change of leader")
 	}
 
@@ -217,7 +216,7 @@ func TestChangeOfLeader(t *testing.T) {
 	killed := time.Now()
 	leader(ctx, t, slices.Delete(members, lead, lead+1))
 	elected := time.Now()
-	renewed.since(ctx, t, elected)
-	t.Logf("member %d, which led, is dead; another led after %s, and the lease was renewed after %s", lead, elected.Sub(killed), time.Since(killed))
+	renewed.waitSince(ctx, t, elected)
+	t.Logf("killed leader %d; a new leader was elected after %s, and the lease was renewed after %s", lead, elected.Sub(killed), time.Since(killed))
 	same("the death of a leader")
 }

@@ -1,24 +1,24 @@
 package dump_test
 
-// column is a column's definition with the SQL of values for it.
+// column is a column definition with SQL expressions for its test values.
 type column struct {
 	def    string
 	values []string
-	// family has the type; "" is both.
-	family string
-	// define says that even full metadata does not describe the text.
+	// flavor is the flavor that supports the type. Empty means both.
+	flavor string
+	// define is true if the text form needs the column definition even with full row metadata.
 	define bool
-	// blind says that the text is not known because nobody defines the column, but its literal is.
-	blind bool
-	// own says that only the same family stores the same text.
-	own bool
-	// encoded names are known in the right character set only from the server's metadata.
+	// literalOnly is true if the test supplies no column definition, so only the literal can be checked and not the text form.
+	literalOnly bool
+	// sameFlavorOnly is true if the stored text matches only on a server of the same flavor.
+	sameFlavorOnly bool
+	// encoded is true if only the row metadata provides the ENUM or SET names in the correct character set.
 	encoded bool
 }
 
 const (
-	my = "mysql"
-	ma = "mariadb"
+	onlyMySQL   = "mysql"
+	onlyMariaDB = "mariadb"
 )
 
 var strings8 = []string{"''", "'a'", "'  a  '", `'it''s \\ "x" \0\n\Z%_ */ /* --'`, "'äöü'", "'ÿ'", "'0'", "'NULL'"}
@@ -79,7 +79,7 @@ var columns = []column{
 	{def: "VARCHAR(50) CHARACTER SET sjis", values: []string{"'表'", "_sjis x'955c'", `'a\\b'`}},
 	{def: "VARCHAR(50) CHARACTER SET gbk", values: []string{"_gbk x'bf5c'", "'語'"}},
 	{def: "VARCHAR(50) CHARACTER SET big5", values: []string{"_big5 x'a55c'"}},
-	{def: "VARCHAR(50) CHARACTER SET gb18030", values: []string{"'語😀'"}, family: my},
+	{def: "VARCHAR(50) CHARACTER SET gb18030", values: []string{"'語😀'"}, flavor: onlyMySQL},
 	{def: "VARCHAR(50) CHARACTER SET koi8r", values: []string{"'Привет'"}},
 	{def: "VARCHAR(50) CHARACTER SET swe7", values: []string{"'[]'", "_swe7 x'5b5c5d'"}},
 	{def: "VARCHAR(50) CHARACTER SET ascii", values: strings8[:4]},
@@ -102,11 +102,11 @@ var columns = []column{
 	{def: "GEOMETRY", values: []string{"ST_GeomFromText('POINT(1 2)')", "ST_GeomFromText('POLYGON((0 0,0 3,3 3,0 0))', 4326)",
 		"ST_GeomFromText('GEOMETRYCOLLECTION(POINT(1 1),LINESTRING(0 0,1 1))')"}},
 	{def: "POINT", values: []string{"ST_GeomFromText('POINT(-1.5 2e10)')"}},
-	{def: "INT GENERATED ALWAYS AS (id * 2) STORED", values: []string{"DEFAULT"}, own: true},
-	{def: "INT GENERATED ALWAYS AS (id * 2) VIRTUAL", values: []string{"DEFAULT"}, own: true},
-	{def: "VARCHAR(10) INVISIBLE", values: []string{"'x'"}, own: true},
+	{def: "INT GENERATED ALWAYS AS (id * 2) STORED", values: []string{"DEFAULT"}, sameFlavorOnly: true},
+	{def: "INT GENERATED ALWAYS AS (id * 2) VIRTUAL", values: []string{"DEFAULT"}, sameFlavorOnly: true},
+	{def: "VARCHAR(10) INVISIBLE", values: []string{"'x'"}, sameFlavorOnly: true},
 	{def: "JSON", values: []string{`'{"a": 1, "b": [1, 2.5, "x", null, true, false, {}], "ä": "ö😀"}'`, `'[]'`, `'"it''s"'`, `'{"": ""}'`, `'[-1, 65535, 65536, -40000, 3000000000, -3000000000]'`},
-		own: true},
+		sameFlavorOnly: true},
 	{def: "JSON", values: []string{
 		`'null'`, `'1.0'`, `'[1e0, 1e100, 1e-7, 0.1, 123456789012345678901234567890, 1e15, 1e16, 100000.0]'`, `'[18446744073709551615, 9223372036854775807, -9223372036854775808]'`,
 		`'"\\u0001\\b\\t\\n\\f\\r\\"\\\\/\\u007f"'`, `CONCAT('{"k": "', REPEAT('x', 70000), '", "l": [1, 70000, 5000000000]}')`, `CONCAT('["', REPEAT('y', 200), '"]')`,
@@ -115,17 +115,17 @@ var columns = []column{
 		`CAST(CAST(99999999999999999999.123 AS DECIMAL(30,3)) AS JSON)`, `CAST(CAST('2024-02-29' AS DATE) AS JSON)`,
 		`JSON_ARRAY(x'00ff', REPEAT(x'00ff', 100), REPEAT(x'01', 57), REPEAT(x'01', 114), 5., -7.0)`,
 		`(SELECT JSON_ARRAY(b, bits, CAST('2024-01-01 00:00:00' AS DATETIME)) FROM bytes)`,
-	}, family: my},
-	{def: "VECTOR(3)", values: []string{"STRING_TO_VECTOR('[1,2,-3.5]')"}, family: my},
-	{def: "JSON", values: []string{`'{"b":1,  "a": [1]}'`, `'[]'`}, family: ma},
+	}, flavor: onlyMySQL},
+	{def: "VECTOR(3)", values: []string{"STRING_TO_VECTOR('[1,2,-3.5]')"}, flavor: onlyMySQL},
+	{def: "JSON", values: []string{`'{"b":1,  "a": [1]}'`, `'[]'`}, flavor: onlyMariaDB},
 	{def: "UUID", values: []string{"'123e4567-e89b-12d3-a456-426614174000'", "'00000000-0000-0000-0000-000000000000'", "'f47ac10b-58cc-4372-a567-0e02b2c3d479'",
-		"'017f22e2-79b0-7cc3-98c4-dc0c0c07398f'", "'ffffffff-ffff-ffff-ffff-ffffffffffff'", "'123e4567-e89b-12d3-0456-426614174000'", "'123e4567-e89b-62d3-a456-426614174000'"}, family: ma, define: true},
+		"'017f22e2-79b0-7cc3-98c4-dc0c0c07398f'", "'ffffffff-ffff-ffff-ffff-ffffffffffff'", "'123e4567-e89b-12d3-0456-426614174000'", "'123e4567-e89b-62d3-a456-426614174000'"}, flavor: onlyMariaDB, define: true},
 	{def: "INET6", values: []string{"'::'", "'::1'", "'2001:db8::ff00:42:8329'", "'::ffff:192.0.2.1'", "'::192.0.2.1'", "'1:0:0:2::'", "'fe80::1:0:0'", "'1:2:3:4:5:6:7:8'", "'1:0:3:4:5:6:7:8'",
-		"'::2:3'"}, family: ma, define: true},
-	{def: "INET4", values: []string{"'0.0.0.0'", "'192.0.2.1'", "'10.0.0.0'"}, family: ma, define: true},
-	{def: "UUID", values: []string{"'123e4567-e89b-12d3-a456-426614174000'", "'00000000-0000-0000-0000-000000000000'"}, family: ma, blind: true},
-	{def: "INET6", values: []string{"'::'", "'2001:db8::'"}, family: ma, blind: true},
-	{def: "VARCHAR(1000) COMPRESSED", values: []string{"REPEAT('abc', 300)", "'x'", "''", "'it''s'"}, family: ma},
-	{def: "BLOB COMPRESSED", values: []string{"REPEAT('abc', 3000)", "x'00'", "''"}, family: ma},
-	{def: "TEXT COMPRESSED CHARACTER SET utf8mb4", values: []string{"REPEAT('äbc', 3000)", "'ä'"}, family: ma},
+		"'::2:3'"}, flavor: onlyMariaDB, define: true},
+	{def: "INET4", values: []string{"'0.0.0.0'", "'192.0.2.1'", "'10.0.0.0'"}, flavor: onlyMariaDB, define: true},
+	{def: "UUID", values: []string{"'123e4567-e89b-12d3-a456-426614174000'", "'00000000-0000-0000-0000-000000000000'"}, flavor: onlyMariaDB, literalOnly: true},
+	{def: "INET6", values: []string{"'::'", "'2001:db8::'"}, flavor: onlyMariaDB, literalOnly: true},
+	{def: "VARCHAR(1000) COMPRESSED", values: []string{"REPEAT('abc', 300)", "'x'", "''", "'it''s'"}, flavor: onlyMariaDB},
+	{def: "BLOB COMPRESSED", values: []string{"REPEAT('abc', 3000)", "x'00'", "''"}, flavor: onlyMariaDB},
+	{def: "TEXT COMPRESSED CHARACTER SET utf8mb4", values: []string{"REPEAT('äbc', 3000)", "'ä'"}, flavor: onlyMariaDB},
 }

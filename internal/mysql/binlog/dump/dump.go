@@ -1,9 +1,6 @@
-// Package dump reads the replication stream of a server of either family, from a position, as typed events.
+// Package dump streams decoded binlog events from a MySQL or MariaDB server, starting at a GTID position.
 //
-// It never counts as a replica that acknowledges commits: it sets no variable of semi-synchronous replication, so what it
-// reads may not be acknowledged by anybody yet, and may be lost with the server. It does not try again,
-// and keeps no position: after an error the caller opens a new connection and goes on from the last transaction that it has
-// taken whole.
+// A stream is never a semi-sync replica and sends no ACKs. It may therefore read transactions that no replica has acknowledged yet and that are lost if the server fails. The package does not retry or store positions. After an error, the caller opens a new connection and resumes after the last complete transaction.
 package dump
 
 import (
@@ -21,70 +18,64 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Errors by which callers decide.
+// Sentinel errors.
 var (
-	// ErrPurged says that the server has thrown away binary logs that the stream would need: the data must be copied anew,
-	// or another server be asked.
-	ErrPurged = errors.New("the server no longer has the binary logs behind the position")
-	// ErrDiverged says that the position has transactions that the server lacks: another server is the right one, or the
-	// position is of a lost history.
+	// ErrPurged indicates that the server has purged binlogs that the stream needs. The caller must copy the data again or use another server.
+	ErrPurged = errors.New("the server has purged the binary logs needed to resume from the position")
+	// ErrDiverged indicates that the position contains transactions that the server lacks. Either this is the wrong server or those transactions were lost.
 	ErrDiverged = errors.New("the position has transactions that the server lacks")
-	// ErrLost says that the connection broke, or that the server was silent for too long. A new stream may go on from the
-	// last position.
-	ErrLost = errors.New("the connection of the replication stream was lost")
+	// ErrConnectionLost indicates that the connection broke or timed out. A new stream can resume from the last position.
+	ErrConnectionLost = errors.New("the replication stream connection was lost")
 )
 
 const (
 	defaultHeartbeat = 5 * time.Second
-	// A server that sent neither an event nor a heartbeat for silentBeats periods, and at least minSilence, is gone.
-	silentBeats = 4
-	minSilence  = 10 * time.Second
-	// patience is how many seconds the server waits for a reader that is busy with what it has; its own default is 60.
-	patience = "3600"
+	// The connection is considered lost if no event or heartbeat arrives for maxMissedHeartbeats periods, and for at least minIdleTimeout.
+	maxMissedHeartbeats = 4
+	minIdleTimeout      = 10 * time.Second
+	// netWriteTimeout is how long, in seconds, the server waits for a slow reader. The server default is 60.
+	netWriteTimeout = "3600"
 )
 
-// Config says where a stream begins.
+// Config configures a Stream.
 type Config struct {
-	// From is what the reader has already. An empty position is the beginning of all binary logs, an unknown one is refused.
+	// From is the position that the caller already has. An empty position starts at the first binlog. An unknown position is rejected.
 	From gtid.Position
-	// ServerID must be nobody else's, neither a server's nor another reader's: the server ends the older of two streams
-	// with the same id.
+	// ServerID must be unique among all servers and binlog readers. If two streams have the same ID, the server terminates the older one.
 	ServerID uint32
-	// Heartbeat is after how long without an event the server says that it lives; 0 means 5 s.
+	// Heartbeat is the idle period after which the server sends a heartbeat. The default is 5s.
 	Heartbeat time.Duration
-	// Hub is that of the server, or nil if the stream is to keep its own connection.
+	// Hub is the server's hub. If it is nil, the stream always uses a dedicated connection.
 	Hub *Hub
 }
 
-// Stream is an open stream, for one goroutine at a time; only Close may come from another.
+// Stream is an open binlog stream. It is not safe for concurrent use, except for Close.
 type Stream struct {
 	cfg     Config
 	ctx     context.Context
 	cancel  context.CancelFunc
 	decoder *event.Decoder
-	at      event.Mark
+	at      event.Coordinates
 
-	// mu is held while an event is waited for. The events come by one of own and shared; neither once it is closed.
-	mu     sync.Mutex
-	own    *line
-	shared *tail
+	// mu is held while waiting for an event. Exactly one of dedicated and shared is set while the stream is open, and neither after Close.
+	mu        sync.Mutex
+	dedicated *dumpConn
+	shared    *subscription
 }
 
-// Open asks the server for everything behind a position. The stream owns the connection from then on, and closes it if Open
-// fails. It ends with ctx, and must be closed.
+// Open starts streaming the events after cfg.From. It takes ownership of conn and closes it on failure. The stream ends when ctx is done. The caller must close the stream.
 func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	own, err := begin(ctx, conn, cfg)
+	dedicated, err := openAtGTID(ctx, conn, cfg)
 	if err != nil {
 		cancel()
 		conn.Close()
 		return nil, fmt.Errorf("open a replication stream: %w", err)
 	}
-	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: event.NewDecoder(), own: own}, nil
+	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: event.NewDecoder(), dedicated: dedicated}, nil
 }
 
-// Next waits for the next event, which is valid until the next call. Heartbeats are events too. After an error the stream
-// is closed; errors wrap ErrPurged, ErrDiverged, ErrLost, the decoder's, the context's, or are the server's own.
+// Next waits for the next event, which may be a heartbeat and is valid until the next call. Any error closes the stream. The error wraps ErrPurged, ErrDiverged, ErrConnectionLost, or an error from the decoder, the context or the server.
 func (s *Stream) Next() (*event.Event, error) {
 	for {
 		e, err := s.decoder.Next()
@@ -103,68 +94,68 @@ func (s *Stream) Next() (*event.Event, error) {
 	}
 }
 
-// read returns the next event's bytes, by the hub's connection if it can.
+// read returns the next raw event, using the hub's shared connection when possible.
 func (s *Stream) read() ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.own != nil && s.cfg.Hub != nil && s.own.upToDate() {
-		if s.shared = s.cfg.Hub.join(s.own.locator.Mark()); s.shared != nil {
-			s.own.close()
-			s.own = nil
+	if s.dedicated != nil && s.cfg.Hub != nil && s.dedicated.upToDate() {
+		if s.shared = s.cfg.Hub.join(s.dedicated.locator.Coordinates()); s.shared != nil {
+			s.dedicated.close()
+			s.dedicated = nil
 		}
 	}
 	if s.shared != nil {
 		p, err := s.shared.next(s.ctx)
-		if !errors.Is(err, errOvertaken) {
+		if !errors.Is(err, errFellBehind) {
 			s.at = s.shared.at
 			return p, err
 		}
 		s.shared.leave()
 		s.shared = nil
-		if s.own, err = resume(s.ctx, s.cfg.Hub.cfg.Dial, s.at, s.cfg); err != nil {
+		if s.dedicated, err = openAtCoordinates(s.ctx, s.cfg.Hub.cfg.Dial, s.at, s.cfg); err != nil {
 			return nil, err
 		}
 	}
-	if s.own == nil {
-		return nil, fmt.Errorf("it was closed: %w", ErrLost)
+	if s.dedicated == nil {
+		return nil, fmt.Errorf("stream is closed: %w", ErrConnectionLost)
 	}
-	p, _, err := s.own.next()
-	s.at = s.own.locator.Mark()
+	p, _, err := s.dedicated.next()
+	s.at = s.dedicated.locator.Coordinates()
 	return p, err
 }
 
-// Mark is behind the last event in the server's files; behind all of a compressed transaction.
-func (s *Stream) Mark() event.Mark { return s.at }
+// Coordinates returns the binlog file and offset just after the last event. For an event in a compressed transaction, that is the end of the whole transaction.
+func (s *Stream) Coordinates() event.Coordinates { return s.at }
 
-// Format returns what the stream has said last about its server.
+// Format returns the most recent format description in the stream.
 func (s *Stream) Format() event.Format { return s.decoder.Format() }
 
-// Close ends the stream and closes its connection; Next returns an error.
+// Close ends the stream and closes its connection. Next then returns an error.
 func (s *Stream) Close() {
 	s.cancel()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.own != nil {
-		s.own.close()
+	if s.dedicated != nil {
+		s.dedicated.close()
 	}
 	if s.shared != nil {
 		s.shared.leave()
 	}
-	s.own, s.shared = nil, nil
+	s.dedicated, s.shared = nil, nil
 }
 
-// classify adds one of the package's errors to those of the server and the connection.
+// classify wraps a server or connection error in the matching sentinel error.
 func classify(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	var my *wire.MySQLError
-	if !errors.As(err, &my) {
-		return fmt.Errorf("%w: %w", ErrLost, err)
+	var mysqlErr *wire.MySQLError
+	if !errors.As(err, &mysqlErr) {
+		return fmt.Errorf("%w: %w", ErrConnectionLost, err)
 	}
-	failure := flavor.ReceiverFailure(uint32(my.Errno), my.Message)
-	if strings.Contains(my.Message, "is missing the GTID") {
-		failure = flavor.Diverged // a MariaDB that has transactions before and after the position's, and not that one
+	failure := flavor.ReceiverFailure(uint32(mysqlErr.Errno), mysqlErr.Message)
+	if strings.Contains(mysqlErr.Message, "is missing the GTID") {
+		failure = flavor.Diverged // MariaDB has earlier and later GTIDs, but not the requested one
 	}
 	switch failure {
 	case flavor.Purged:
@@ -172,7 +163,7 @@ func classify(err error) error {
 	case flavor.Diverged:
 		return fmt.Errorf("%w: %w", ErrDiverged, err)
 	case flavor.Unreachable:
-		return fmt.Errorf("%w: %w", ErrLost, err)
+		return fmt.Errorf("%w: %w", ErrConnectionLost, err)
 	}
 	return err
 }

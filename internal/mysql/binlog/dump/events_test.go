@@ -14,8 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// script prints events as short words, one line for each transaction or what stands between them.
-type script struct {
+// eventSummary summarizes events as short words, with one line per transaction or standalone statement.
+type eventSummary struct {
 	lines []string
 	rows  int
 	last  event.Change
@@ -23,7 +23,7 @@ type script struct {
 	gtids []string
 }
 
-func (s *script) add(e *event.Event) {
+func (s *eventSummary) add(e *event.Event) {
 	word := ""
 	switch b := e.Body.(type) {
 	case *event.GTID:
@@ -52,7 +52,7 @@ func (s *script) add(e *event.Event) {
 		for b.Next() {
 			n++
 		}
-		// Large rows come in events of their own.
+		// Large rows arrive in separate events. Merge their counts.
 		if s.last == b.Change && strings.HasSuffix(s.lines[len(s.lines)-1], fmt.Sprintf("%s %d; ", b.Change, s.rows)) {
 			s.lines[len(s.lines)-1] = strings.TrimSuffix(s.lines[len(s.lines)-1], fmt.Sprintf("%s %d; ", b.Change, s.rows))
 			n += s.rows
@@ -75,13 +75,13 @@ func (s *script) add(e *event.Event) {
 	}
 }
 
-// TestTransactions reads all forms that transactions have.
+// TestTransactions streams every kind of transaction.
 func TestTransactions(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		s := &source{Server: srv, t: t}
 		s.conn = s.dial(t)
-		maria := srv.Family == servers.MariaDB
+		maria := srv.Flavor == servers.MariaDB
 		s.exec("SET GLOBAL binlog_row_metadata=FULL")
 		s.exec("CREATE DATABASE d")
 		s.exec("USE d")
@@ -110,9 +110,9 @@ func TestTransactions(t *testing.T) {
 			s.exec("SET gtid_next='AUTOMATIC'")
 		}
 		s.exec("FLUSH BINARY LOGS")
-		s.end()
-		got := &script{}
-		until(t, s.open(t, from, 7), got.add)
+		s.writeEndMarker()
+		got := &eventSummary{}
+		readUntilEndMarker(t, s.open(t, from, 7), got.add)
 		want := []string{"CREATE; ", "BEGIN; table; insert 3; xid; ", "BEGIN; table; update 2; table; delete 1; xid; ",
 			"XA START; table; insert 1; XA END; prepare g,b; ", "XA COMMIT; ", "BEGIN; text; table; insert 3; xid; ", "BEGIN; text; table; update 6; xid; ",
 			"BEGIN; text; table; insert 1; xid; ", "CREATE; ", ""}
@@ -128,10 +128,10 @@ func TestTransactions(t *testing.T) {
 	})
 }
 
-// checkPositions adds the transactions that came to the first position, which gives the server's last one.
+// checkPositions checks that the start position plus the streamed GTIDs equals the server's position.
 func checkPositions(t *testing.T, s *source, from gtid.Position, gtids []string) {
 	t.Helper()
-	if s.Family == servers.MariaDB {
+	if s.Flavor == servers.MariaDB {
 		if last := gtids[len(gtids)-1]; last != s.position().String() {
 			t.Errorf("the last transaction is %s, the server is at %s", last, s.position())
 		}
@@ -152,7 +152,7 @@ func checkPositions(t *testing.T, s *source, from gtid.Position, gtids []string)
 	}
 }
 
-// TestMetadata has columns of all kinds in turn, so that what is told of some of them must find its place.
+// TestMetadata interleaves columns of all types to check that per-type metadata is assigned to the right columns.
 func TestMetadata(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
@@ -165,12 +165,12 @@ func TestMetadata(t *testing.T) {
 		s.exec(`CREATE TABLE t (y YEAR, a INT UNSIGNED NOT NULL, e ENUM('a','b') CHARACTER SET latin1, b VARCHAR(9) CHARACTER SET latin1 NOT NULL, bits BIT(3), d DECIMAL(9,2) UNSIGNED,
 			s SET('x','y'), g GEOMETRY, p POLYGON, bin BINARY(9), f FLOAT UNSIGNED, dt DATETIME, i TINYINT, t TEXT INVISIBLE, j JSON, u BIGINT UNSIGNED, PRIMARY KEY (b(3), a))`)
 		s.exec("INSERT INTO t (a, b) VALUES (1, 'x')")
-		s.end()
+		s.writeEndMarker()
 		testCharsets(t, s)
-		got := &script{}
-		until(t, s.open(t, from, 7), got.add)
+		got := &eventSummary{}
+		readUntilEndMarker(t, s.open(t, from, 7), got.add)
 		if got.table == nil {
-			t.Fatal("no table came")
+			t.Fatal("no table map event received")
 		}
 		var b strings.Builder
 		for _, c := range got.table.Columns {
@@ -203,7 +203,7 @@ t 11 invisible utf8mb4
 j 15
 u 2 unsigned
 [{3 3} {1 0}]`
-		if srv.Family == servers.MariaDB {
+		if srv.Flavor == servers.MariaDB {
 			want = strings.NewReplacer("j 15", "j 11 utf8mb4", " invisible", "").Replace(want)
 		}
 		if b.String() != want {
@@ -212,15 +212,15 @@ u 2 unsigned
 	})
 }
 
-// testCharsets has a table most of whose columns have the same character set, which is told in another way.
+// testCharsets checks the different metadata encoding that is used when most columns share a character set.
 func testCharsets(t *testing.T, s *source) {
 	t.Helper()
 	from := s.position()
 	s.exec(`CREATE TABLE u (a CHAR(1), b CHAR(1), g GEOMETRY, c CHAR(1) CHARACTER SET latin1, d TEXT, e BLOB, f TEXT, h ENUM('a'), i ENUM('a'), j SET('a') CHARACTER SET ucs2,
 		k ENUM('a'), l TEXT, m TEXT, n INT, o TEXT CHARACTER SET ucs2)`)
 	s.exec("INSERT INTO u (n) VALUES (1)")
-	s.end()
-	until(t, s.open(t, from, 7), func(e *event.Event) {
+	s.writeEndMarker()
+	readUntilEndMarker(t, s.open(t, from, 7), func(e *event.Event) {
 		if m, ok := e.Body.(*event.TableMap); ok {
 			var sets []string
 			for _, c := range m.Table.Columns {
@@ -234,7 +234,7 @@ func testCharsets(t *testing.T, s *source) {
 	})
 }
 
-// TestChecksums reads files with and without checksums, by a server that has them off.
+// TestChecksums streams files with and without checksums from a server that has checksums disabled.
 func TestChecksums(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
@@ -249,9 +249,9 @@ func TestChecksums(t *testing.T) {
 		s.exec("SET GLOBAL binlog_checksum=CRC32")
 		s.exec("INSERT INTO t VALUES (2)")
 		s.exec("SET GLOBAL binlog_checksum=NONE")
-		s.end()
-		got, files := &script{}, map[string]bool{}
-		until(t, s.open(t, from, 7), func(e *event.Event) {
+		s.writeEndMarker()
+		got, files := &eventSummary{}, map[string]bool{}
+		readUntilEndMarker(t, s.open(t, from, 7), func(e *event.Event) {
 			got.add(e)
 			if r, ok := e.Body.(*event.Rotate); ok {
 				files[r.File] = true
@@ -263,12 +263,12 @@ func TestChecksums(t *testing.T) {
 	})
 }
 
-// TestImages has rows that lack columns, and one that no packet holds.
-func TestImages(t *testing.T) {
+// TestPartialAndLargeRowImages streams minimal row images and a row larger than one packet.
+func TestPartialAndLargeRowImages(t *testing.T) {
 	t.Parallel()
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s := start(t, family, "max_allowed_packet = 64M")
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := start(t, flavor, "max_allowed_packet = 64M")
 			s.exec("CREATE DATABASE d")
 			s.exec("USE d")
 			s.exec("CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, c LONGTEXT)")
@@ -278,9 +278,9 @@ func TestImages(t *testing.T) {
 			s.exec("SET binlog_row_image=MINIMAL")
 			s.exec("UPDATE t SET b = 4")
 			s.exec("DELETE FROM t")
-			s.end()
+			s.writeEndMarker()
 			var got []string
-			until(t, s.open(t, from, 7), func(e *event.Event) {
+			readUntilEndMarker(t, s.open(t, from, 7), func(e *event.Event) {
 				r, ok := e.Body.(*event.Rows)
 				for ok && r.Next() {
 					for _, row := range []*event.Row{r.Before(), r.After()} {
@@ -291,7 +291,7 @@ func TestImages(t *testing.T) {
 						}
 					}
 					if r.Change == event.Insert && len(r.After().Raw(3)) != large {
-						t.Errorf("%d bytes came of the large value", len(r.After().Raw(3)))
+						t.Errorf("received %d bytes of the large value", len(r.After().Raw(3)))
 					}
 				}
 				if ok && r.Err() != nil {
@@ -306,8 +306,8 @@ func TestImages(t *testing.T) {
 	}
 }
 
-// TestOldTimes reads what MariaDB writes for columns that it keeps in its own formats.
-func TestOldTimes(t *testing.T) {
+// TestLegacyTemporalFormats decodes the temporal formats that MariaDB uses with mysql56_temporal_format=OFF.
+func TestLegacyTemporalFormats(t *testing.T) {
 	t.Parallel()
 	s := start(t, servers.MariaDB)
 	s.exec("SET GLOBAL mysql56_temporal_format=OFF")
@@ -323,17 +323,17 @@ func TestOldTimes(t *testing.T) {
 		s.exec("INSERT INTO t VALUES (" + strings.Repeat(v+", ", 7) + "42)")
 	}
 	want := s.rows("SELECT * FROM t")
-	s.end()
-	v := &values{s: s, t: t}
+	s.writeEndMarker()
+	v := &valueChecker{s: s, t: t}
 	n := 0
-	until(t, s.open(t, from, 7), func(e *event.Event) {
+	readUntilEndMarker(t, s.open(t, from, 7), func(e *event.Event) {
 		r, ok := e.Body.(*event.Rows)
 		if !ok {
 			return
 		}
 		if n == 0 {
 			if r.Next() || !errors.Is(r.Err(), event.ErrUndefined) {
-				t.Errorf("a row whose size nobody knows: %v", r.Err())
+				t.Errorf("row of unknown size: got error %v, want ErrUndefined", r.Err())
 			}
 			v.define(r.Table)
 			n++
@@ -342,7 +342,7 @@ func TestOldTimes(t *testing.T) {
 		for r.Next() {
 			for i := range r.After().Len() {
 				if got, err := r.After().AppendText(nil, i); err != nil || string(got) != want[n][i].String() {
-					t.Errorf("%s: %s, %v; SELECT says %s", r.Table.Columns[i].Name, got, err, want[n][i])
+					t.Errorf("%s: %s, %v; SELECT returns %s", r.Table.Columns[i].Name, got, err, want[n][i])
 				}
 			}
 			n++
@@ -352,17 +352,17 @@ func TestOldTimes(t *testing.T) {
 		}
 	})
 	if n != 3 {
-		t.Errorf("%d rows came", n)
+		t.Errorf("received %d rows", n)
 	}
 }
 
-// TestErrors makes the errors by which callers decide.
+// TestErrors triggers the package's sentinel errors.
 func TestErrors(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		s := &source{Server: srv, t: t}
 		s.conn = s.dial(t)
-		maria := srv.Family == servers.MariaDB
+		maria := srv.Flavor == servers.MariaDB
 		s.exec("CREATE DATABASE d")
 		old := s.position()
 		s.exec("CREATE TABLE d.t (id INT PRIMARY KEY, j JSON)")
@@ -374,8 +374,8 @@ func TestErrors(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				if _, idle := e.Body.(*event.Heartbeat); idle && maria { // MySQL has some where it passes over what is known
-					return errors.New("the stream has come to the end of the log")
+				if _, idle := e.Body.(*event.Heartbeat); idle && maria { // MySQL also sends heartbeats while skipping transactions
+					return errors.New("the stream reached the end of the binlog")
 				}
 			}
 		}
@@ -395,7 +395,7 @@ func TestErrors(t *testing.T) {
 		s.exec(fmt.Sprintf("KILL %d", conn.ConnectionID()))
 		for {
 			if _, err := stream.Next(); err != nil {
-				if !errors.Is(err, dump.ErrLost) {
+				if !errors.Is(err, dump.ErrConnectionLost) {
 					t.Errorf("a killed stream: %v", err)
 				}
 				break
@@ -405,7 +405,7 @@ func TestErrors(t *testing.T) {
 			s.exec("FLUSH BINARY LOGS")
 		}
 		s.exec("CREATE TABLE d.u (id INT)")
-		await(t, "the old files are gone", func() bool { // a server keeps those that it, or a stream that has just ended, may still need
+		await(t, "old binlogs are purged", func() bool { // the server keeps files that may still be in use
 			files := s.rows("SHOW BINARY LOGS")
 			s.exec("PURGE BINARY LOGS TO '" + files[len(files)-1][0].String() + "'")
 			return len(files) == 1
@@ -417,7 +417,7 @@ func TestErrors(t *testing.T) {
 		if !maria {
 			text = s.rows("SELECT @@server_uuid")[0][0].String() + ":1-1000000"
 		}
-		ahead, err := gtid.Parse(s.position().Family(), text)
+		ahead, err := gtid.Parse(s.position().Flavor(), text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -428,17 +428,17 @@ func TestErrors(t *testing.T) {
 			s.exec("SET gtid_seq_no=2000000")
 			s.exec("CREATE TABLE d.v (id INT)")
 			if err := last(ahead); !errors.Is(err, dump.ErrDiverged) {
-				t.Errorf("a position that the server has left out: %v", err)
+				t.Errorf("a position in a GTID gap: %v", err)
 			}
 		}
-		if _, err := dump.Open(t.Context(), s.dial(t), dump.Config{ServerID: 7}); !errors.Is(err, gtid.ErrFamily) {
+		if _, err := dump.Open(t.Context(), s.dial(t), dump.Config{ServerID: 7}); !errors.Is(err, gtid.ErrFlavorMismatch) {
 			t.Errorf("an unknown position: %v", err)
 		}
 	})
 }
 
-// TestSilence stops a server without closing its connections.
-func TestSilence(t *testing.T) {
+// TestIdleTimeout suspends a server without closing its connections.
+func TestIdleTimeout(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		t.Parallel()
@@ -448,7 +448,7 @@ func TestSilence(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for beats := 0; beats < 2; { // it lives, though nothing happens
+		for beats := 0; beats < 2; { // an idle server still sends heartbeats
 			e, err := stream.Next()
 			if err != nil {
 				t.Fatal(err)
@@ -471,8 +471,8 @@ func TestSilence(t *testing.T) {
 		}()
 		for {
 			if _, err := stream.Next(); err != nil {
-				if !errors.Is(err, dump.ErrLost) || !strings.Contains(err.Error(), "sent nothing") {
-					t.Errorf("a server that says nothing: %v", err)
+				if !errors.Is(err, dump.ErrConnectionLost) || !strings.Contains(err.Error(), "sent nothing") {
+					t.Errorf("unresponsive server: %v", err)
 				}
 				return
 			}

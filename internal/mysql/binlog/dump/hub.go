@@ -13,83 +13,81 @@ import (
 )
 
 const (
-	// defaultKeep is how many bytes of the newest events a hub keeps: a second of a busy server.
-	defaultKeep = 8 << 20
-	// entryBytes is what a kept event takes besides its bytes.
-	entryBytes = 64
-	// nearShare is the part of what is kept within which a stream may join: one that joins at the far end is overtaken again at once.
-	nearShare = 4
+	// defaultBufferSize is how many bytes of recent events a hub buffers, about one second's worth on a busy server.
+	defaultBufferSize = 8 << 20
+	// entryOverhead is the memory that a buffered event uses in addition to its payload.
+	entryOverhead = 64
+	// joinWindowDivisor restricts joining to the newest quarter of the buffer. A stream that joined at the oldest event would immediately fall behind again.
+	joinWindowDivisor = 4
 )
 
-// errOvertaken says that a hub does not have a stream's next event any more.
-var errOvertaken = errors.New("the stream has fallen behind the shared reader")
+// errFellBehind indicates that a stream's next event has been evicted from the hub's buffer.
+var errFellBehind = errors.New("the stream has fallen behind the shared reader")
 
-// HubConfig says how a hub reaches its server.
+// HubConfig configures a Hub.
 type HubConfig struct {
-	// Dial opens a connection, as a user who may read the binary log.
+	// Dial opens a connection as a user with permission to read the binlog.
 	Dial func(ctx context.Context) (*client.Conn, error)
-	// ServerID returns an id that is nobody else's, another one each time; see Config.
+	// ServerID returns a new unique server ID on each call. See Config.ServerID.
 	ServerID func() uint32
-	// Heartbeat is that of Config, for all streams while they share the reader.
+	// Heartbeat replaces Config.Heartbeat for streams while they use the shared connection.
 	Heartbeat time.Duration
-	// Keep is how many bytes a stream may be behind the newest event and still share the reader; 8 MB if zero.
-	Keep int
+	// BufferSize is how many bytes a stream may lag behind the newest event and still use the shared connection. The default is 8 MB.
+	BufferSize int
 }
 
-// Hub lets all streams of one server that are up to date share one connection, so that the server reads and sends its log once. A stream that is behind has a connection of its
-// own until it has caught up, and takes one again when it falls behind: nobody waits for another. Streams notice none of it. A hub has no connection and no goroutine while no
-// stream shares it. It is for any number of goroutines.
+// Hub lets all caught-up streams of a server share one connection, so the server reads and sends its binlog only once. A lagging stream transparently switches to a dedicated connection until it catches up, so it never blocks other streams. A hub without subscribers has no connection or goroutine. It is safe for concurrent use.
 type Hub struct {
 	cfg HubConfig
 
 	mu     sync.Mutex
-	reader *reader // nil while nobody shares it
+	reader *reader // nil while there are no subscribers
 }
 
-// NewHub makes a hub.
+// NewHub creates a hub.
 func NewHub(cfg HubConfig) *Hub {
-	if cfg.Keep == 0 {
-		cfg.Keep = defaultKeep
+	if cfg.BufferSize == 0 {
+		cfg.BufferSize = defaultBufferSize
 	}
 	return &Hub{cfg: cfg}
 }
 
-// entry is an event as it came.
+// entry is a buffered raw event.
 type entry struct {
 	payload []byte
-	end     event.Mark
-	// total is the weight of all entries up to and with it.
+	end     event.Coordinates
+	// total is the cumulative size of all entries up to and including this one.
 	total int
 }
 
-// reader is one connection of a hub, and what it has read last. Its fields are under the hub's lock.
+// reader is a hub's shared connection and its buffer of recent events. Hub.mu guards its fields.
 type reader struct {
 	stop context.CancelFunc
 	done chan struct{}
-	// news is closed when anything below changes; nil while nobody waits.
-	news chan struct{}
-	// entries are all events from one place, base, up to another, head. Of the weight of all events, total, dropped is before base.
+	// changed is closed when any field below changes. It is nil if no subscriber is waiting.
+	changed chan struct{}
+	// entries holds the events between the coordinates base and head. total is the size of all events read, and dropped is the size of those before base.
 	entries        []entry
-	base, head     event.Mark
+	base, head     event.Coordinates
 	total, dropped int
-	// beat is the last heartbeat, which came at head, or nil; beats counts them.
-	beat  []byte
-	beats uint64
-	tails int
-	err   error
+	// heartbeat is the last heartbeat received at head, or nil. heartbeats counts all heartbeats.
+	heartbeat   []byte
+	heartbeats  uint64
+	subscribers int
+	err         error
 }
 
-// tail is a stream's share of a reader.
-type tail struct {
+// subscription is a stream's cursor into a shared reader.
+type subscription struct {
 	hub    *Hub
 	reader *reader
-	// at is behind what it has taken, beats the number of the last heartbeat.
-	at    event.Mark
-	beats uint64
+	// at is the end of the last event consumed. heartbeats is the number of the last heartbeat consumed.
+	at         event.Coordinates
+	heartbeats uint64
 }
 
-// join returns the share of a stream that has all events before a place and wants all behind it; nil if that is too far behind.
-func (h *Hub) join(at event.Mark) *tail {
+// join subscribes to the events after the given coordinates. It returns nil if they are too far behind the newest event.
+func (h *Hub) join(at event.Coordinates) *subscription {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := h.reader
@@ -102,18 +100,18 @@ func (h *Hub) join(at event.Mark) *tail {
 	case at.Before(r.base):
 		return nil
 	default:
-		if i := r.behind(at); i < len(r.entries) && r.total-r.entries[i].total > h.cfg.Keep/nearShare {
+		if i := r.indexAfter(at); i < len(r.entries) && r.total-r.entries[i].total > h.cfg.BufferSize/joinWindowDivisor {
 			return nil
 		}
 	}
-	r.tails++
-	return &tail{hub: h, reader: r, at: at, beats: r.beats}
+	r.subscribers++
+	return &subscription{hub: h, reader: r, at: at, heartbeats: r.heartbeats}
 }
 
-// read reads the server's log from a place on until ctx ends or something fails.
-func (h *Hub) read(ctx context.Context, r *reader, at event.Mark) {
+// read reads the binlog from the given coordinates until ctx is done or an error occurs.
+func (h *Hub) read(ctx context.Context, r *reader, at event.Coordinates) {
 	defer close(r.done)
-	l, err := resume(ctx, h.cfg.Dial, at, Config{ServerID: h.cfg.ServerID(), Heartbeat: h.cfg.Heartbeat})
+	l, err := openAtCoordinates(ctx, h.cfg.Dial, at, Config{ServerID: h.cfg.ServerID(), Heartbeat: h.cfg.Heartbeat})
 	if err == nil {
 		defer l.close()
 	}
@@ -121,94 +119,94 @@ func (h *Hub) read(ctx context.Context, r *reader, at event.Mark) {
 		var payload []byte
 		var origin event.Origin
 		if payload, origin, err = l.next(); err == nil {
-			h.add(r, payload, origin, l.locator.Mark())
+			h.add(r, payload, origin, l.locator.Coordinates())
 		}
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r.err = err
-	r.tell()
+	r.notify()
 }
 
-// add keeps an event, and drops the oldest ones. One that is larger than all that is kept is left to each stream's own connection.
-func (h *Hub) add(r *reader, payload []byte, origin event.Origin, end event.Mark) {
-	weight := len(payload) + entryBytes
-	if weight > h.cfg.Keep {
+// add buffers an event and evicts the oldest ones. An event larger than the buffer is not stored, so each stream reads it on a dedicated connection.
+func (h *Hub) add(r *reader, payload []byte, origin event.Origin, end event.Coordinates) {
+	size := len(payload) + entryOverhead
+	if size > h.cfg.BufferSize {
 		payload = nil
 	}
 	payload = bytes.Clone(payload)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	defer r.tell()
-	if origin == event.Beat {
-		r.beat, r.beats = payload, r.beats+1
+	defer r.notify()
+	if origin == event.OriginHeartbeat {
+		r.heartbeat, r.heartbeats = payload, r.heartbeats+1
 		return
 	}
-	r.total, r.head, r.beat = r.total+weight, end, nil
+	r.total, r.head, r.heartbeat = r.total+size, end, nil
 	r.entries = append(r.entries, entry{payload, end, r.total})
-	for r.total-r.dropped > h.cfg.Keep {
+	for r.total-r.dropped > h.cfg.BufferSize {
 		r.base, r.dropped = r.entries[0].end, r.entries[0].total
 		r.entries[0] = entry{}
 		r.entries = r.entries[1:]
 	}
 }
 
-func (r *reader) tell() {
-	if r.news != nil {
-		close(r.news)
-		r.news = nil
+func (r *reader) notify() {
+	if r.changed != nil {
+		close(r.changed)
+		r.changed = nil
 	}
 }
 
-// behind is the index of the first entry behind a place.
-func (r *reader) behind(at event.Mark) int {
+// indexAfter returns the index of the first entry that ends after the given coordinates.
+func (r *reader) indexAfter(at event.Coordinates) int {
 	return sort.Search(len(r.entries), func(i int) bool { return at.Before(r.entries[i].end) })
 }
 
-// next waits for the next event, whose bytes nobody may change. Errors are errOvertaken, the reader's, or the context's.
-func (t *tail) next(ctx context.Context) ([]byte, error) {
+// next waits for the next event. The caller must not modify the returned bytes. The error is errFellBehind, the reader's error or the context's error.
+func (t *subscription) next(ctx context.Context) ([]byte, error) {
 	for ctx.Err() == nil {
-		payload, news, err := t.take()
-		if news == nil {
+		payload, changed, err := t.tryNext()
+		if changed == nil {
 			return payload, err
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-ctx.Done():
 		}
 	}
 	return nil, ctx.Err()
 }
 
-// take returns the next event, or what to wait for.
-func (t *tail) take() (payload []byte, news <-chan struct{}, err error) {
+// tryNext returns the next event or, if none is available, a channel to wait on.
+func (t *subscription) tryNext() (payload []byte, changed <-chan struct{}, err error) {
 	t.hub.mu.Lock()
 	defer t.hub.mu.Unlock()
 	r := t.reader
-	switch i := r.behind(t.at); {
-	case r.err != nil: // the server may have been started again since, with another log
+	switch i := r.indexAfter(t.at); {
+	case r.err != nil: // the server may have restarted with a different binlog
 		return nil, nil, r.err
 	case t.at.Before(r.base):
-		return nil, nil, errOvertaken
+		return nil, nil, errFellBehind
 	case i < len(r.entries):
 		t.at = r.entries[i].end
 		return r.entries[i].payload, nil, nil
-	case r.beat != nil && r.beats != t.beats && r.head == t.at:
-		t.beats = r.beats
-		return r.beat, nil, nil
+	case r.heartbeat != nil && r.heartbeats != t.heartbeats && r.head == t.at:
+		t.heartbeats = r.heartbeats
+		return r.heartbeat, nil, nil
 	}
-	if r.news == nil {
-		r.news = make(chan struct{})
+	if r.changed == nil {
+		r.changed = make(chan struct{})
 	}
-	return nil, r.news, nil
+	return nil, r.changed, nil
 }
 
-// leave ends the share, and the reader with the last one.
-func (t *tail) leave() {
+// leave ends the subscription. The last subscriber to leave stops the reader.
+func (t *subscription) leave() {
 	h, r := t.hub, t.reader
 	h.mu.Lock()
-	r.tails--
-	last := r.tails == 0
+	r.subscribers--
+	last := r.subscribers == 0
 	if last && h.reader == r {
 		h.reader = nil
 	}

@@ -18,34 +18,34 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-// listener reads a stream, and notes each event of a transaction with its rows.
+// listener reads a stream and records each transaction event with its rows.
 type listener struct {
-	// gate is held by who wants it to stand still.
-	gate sync.Mutex
-	mu   sync.Mutex
-	got  []string
-	err  error
-	// idle is the place of the last heartbeat.
-	idle event.Mark
+	// pause blocks the listener while it is locked.
+	pause sync.Mutex
+	mu    sync.Mutex
+	got   []string
+	err   error
+	// idle holds the coordinates of the last heartbeat.
+	idle event.Coordinates
 }
 
 func (l *listener) listen(stream *dump.Stream) {
 	for {
 		e, err := stream.Next()
-		l.gate.Lock()
+		l.pause.Lock()
 		l.mu.Lock()
 		if l.err = err; err == nil {
-			l.note(e, stream.Mark())
+			l.record(e, stream.Coordinates())
 		}
 		l.mu.Unlock()
-		l.gate.Unlock()
+		l.pause.Unlock()
 		if err != nil {
 			return
 		}
 	}
 }
 
-func (l *listener) note(e *event.Event, at event.Mark) {
+func (l *listener) record(e *event.Event, at event.Coordinates) {
 	switch b := e.Body.(type) {
 	case *event.Heartbeat:
 		l.idle = at
@@ -58,7 +58,7 @@ func (l *listener) note(e *event.Event, at event.Mark) {
 	}
 }
 
-func (l *listener) state() ([]string, event.Mark, error) {
+func (l *listener) state() ([]string, event.Coordinates, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.got, l.idle, l.err
@@ -68,30 +68,29 @@ func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); <-time.After(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("never: " + what)
+			t.Fatal("timed out waiting until " + what)
 		}
 	}
 }
 
-// TestHub: streams that share a reader get just what one with its own connection gets: one that is quick, one that stands still again and again, also within transactions,
-// and one that begins late and far behind. When all have caught up the server sends its log once.
+// TestHub checks that hub streams receive the same events as a stream with a dedicated connection. It covers a fast stream, one that stalls repeatedly (also inside transactions), and one that starts late and far behind. Once caught up, they must share a single dump connection.
 func TestHub(t *testing.T) {
-	const beat = 20 * time.Millisecond
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
-			s := start(t, family)
+	const heartbeat = 20 * time.Millisecond
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			s := start(t, flavor)
 			s.exec("CREATE DATABASE d")
 			s.exec("CREATE TABLE d.t (id INT PRIMARY KEY, pad LONGTEXT)")
 			var ids, dials atomic.Uint32
 			id := func() uint32 { return 100 + ids.Add(1) }
-			hub := dump.NewHub(dump.HubConfig{ServerID: id, Heartbeat: beat, Keep: 64 << 10, Dial: func(ctx context.Context) (*client.Conn, error) {
+			hub := dump.NewHub(dump.HubConfig{ServerID: id, Heartbeat: heartbeat, BufferSize: 64 << 10, Dial: func(ctx context.Context) (*client.Conn, error) {
 				dials.Add(1)
 				return client.Dial(ctx, client.Config{Addr: s.Addr, User: "root"})
 			}})
 			var work sync.WaitGroup
 			t.Cleanup(work.Wait)
 			open := func(from gtid.Position, hub *dump.Hub) *listener {
-				stream, err := dump.Open(t.Context(), s.dial(t), dump.Config{From: from, ServerID: id(), Heartbeat: beat, Hub: hub})
+				stream, err := dump.Open(t.Context(), s.dial(t), dump.Config{From: from, ServerID: id(), Heartbeat: heartbeat, Hub: hub})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -100,10 +99,10 @@ func TestHub(t *testing.T) {
 				return l
 			}
 			from := s.position()
-			twin, quick, slow := open(from, nil), open(from, hub), open(from, hub)
-			all := []*listener{twin, quick, slow}
-			settle := func(readers string) {
-				await(t, "all have caught up, and "+readers+" read", func() bool {
+			reference, quick, slow := open(from, nil), open(from, hub), open(from, hub)
+			all := []*listener{reference, quick, slow}
+			waitCaughtUp := func(readers string) {
+				await(t, "all streams have caught up and "+readers+" dump threads remain", func() bool {
 					end, err := dump.End(t.Context(), s.conn)
 					return err == nil && s.rows("SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")[0][0].String() == readers &&
 						!slices.ContainsFunc(all, func(l *listener) bool {
@@ -125,14 +124,14 @@ func TestHub(t *testing.T) {
 				s.exec("INSERT INTO d.t VALUES " + strings.Join(values, ", "))
 			}
 			for round := range 6 {
-				settle("2")
-				slow.gate.Lock() // behind the first event of what follows
+				waitCaughtUp("2")
+				slow.pause.Lock() // stalls after the next event
 				insert(100, 3000)
 				if round%2 == 0 {
 					s.exec("FLUSH BINARY LOGS")
 				}
-				insert(1, 100_000) // more than the hub keeps
-				slow.gate.Unlock()
+				insert(1, 100_000) // larger than the hub's buffer
+				slow.pause.Unlock()
 				if round == 3 {
 					all = append(all, open(from, hub))
 				}
@@ -140,21 +139,21 @@ func TestHub(t *testing.T) {
 					insert(2, 500)
 				}
 			}
-			settle("2")
-			want, _, _ := twin.state()
+			waitCaughtUp("2")
+			want, _, _ := reference.state()
 			for i, l := range all[1:] {
 				if got, _, _ := l.state(); !slices.Equal(got, want) || len(got) < row {
-					t.Errorf("stream %d has got %d events and rows that are not the %d of its twin", i, len(got), len(want))
+					t.Errorf("stream %d received %d events and rows that differ from the %d of the reference stream", i, len(got), len(want))
 				}
 			}
 			if dials.Load() < 6 {
-				t.Errorf("streams have fallen behind %d times: that was not tried", dials.Load())
+				t.Errorf("streams fell behind only %d times, too few to test the fallback", dials.Load())
 			}
 			if err := s.Kill(); err != nil {
 				t.Fatal(err)
 			}
 			for _, l := range all {
-				await(t, "the end of the server is noticed", func() bool { _, _, err := l.state(); return errors.Is(err, dump.ErrLost) })
+				await(t, "the stream detects the server crash", func() bool { _, _, err := l.state(); return errors.Is(err, dump.ErrConnectionLost) })
 			}
 		})
 	}

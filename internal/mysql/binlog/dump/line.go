@@ -18,50 +18,50 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// firstEvent is where the events of a file begin.
-const firstEvent = 4
+// firstEventOffset is the offset of the first event in a binlog file.
+const firstEventOffset = 4
 
-// line is a connection on which a server sends its log.
-type line struct {
-	conn    *client.Conn
-	packets *client.Packets
-	locator *event.Locator
-	watch   *time.Timer
-	silence time.Duration
-	silent  atomic.Bool
-	// end is where the log ended when it was opened: behind that the server passes over nothing. It is asked for only where there is a hub.
-	end event.Mark
-	// resumed says that it goes on where another has ended, whose reader knows already what the server says first.
+// dumpConn is a connection that runs a binlog dump.
+type dumpConn struct {
+	conn        *client.Conn
+	packets     *client.Packets
+	locator     *event.Locator
+	idleTimer   *time.Timer
+	idleTimeout time.Duration
+	timedOut    atomic.Bool
+	// end is where the binlog ended when the connection was opened. The server skips no events after that point. It is queried only if the stream has a hub.
+	end event.Coordinates
+	// resumed is true if this connection continues an earlier one, so the consumer has already seen the artificial events that start a dump.
 	resumed bool
 }
 
-// begin opens a line behind cfg.From.
-func begin(ctx context.Context, conn *client.Conn, cfg Config) (*line, error) {
-	family := gtid.MySQL
+// openAtGTID starts a dump after cfg.From.
+func openAtGTID(ctx context.Context, conn *client.Conn, cfg Config) (*dumpConn, error) {
+	flavorKind := gtid.MySQL
 	if conn.IsMariaDB() {
-		family = gtid.MariaDB
+		flavorKind = gtid.MariaDB
 	}
-	if cfg.From.Family() != family {
-		return nil, fmt.Errorf("a %v position for a %v server: %w", cfg.From.Family(), family, gtid.ErrFamily)
+	if cfg.From.Flavor() != flavorKind {
+		return nil, fmt.Errorf("cannot use a %v position with a %v server: %w", cfg.From.Flavor(), flavorKind, gtid.ErrFlavorMismatch)
 	}
 	set, ok := cfg.From.Set()
 	if !ok {
 		state := ", @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" + cfg.From.String() + "'"
-		return ask(ctx, conn, cfg, state, wire.ComBinlogDump, fromMark(conn, event.Mark{At: firstEvent}, cfg.ServerID))
+		return startDump(ctx, conn, cfg, state, wire.ComBinlogDump, encodeBinlogDump(conn, event.Coordinates{Offset: firstEventOffset}, cfg.ServerID))
 	}
-	return ask(ctx, conn, cfg, "", wire.ComBinlogDumpGTID, fromSet(set, cfg.ServerID))
+	return startDump(ctx, conn, cfg, "", wire.ComBinlogDumpGTID, encodeBinlogDumpGTID(set, cfg.ServerID))
 }
 
-// resume opens a line at a place in the server's files, which may be within a transaction.
-func resume(ctx context.Context, dial func(context.Context) (*client.Conn, error), at event.Mark, cfg Config) (*line, error) {
-	if at.At > math.MaxUint32 {
-		return nil, fmt.Errorf("no stream begins %d bytes into a file: %w", at.At, ErrLost)
+// openAtCoordinates starts a dump at a binlog file and offset, which may be inside a transaction.
+func openAtCoordinates(ctx context.Context, dial func(context.Context) (*client.Conn, error), at event.Coordinates, cfg Config) (*dumpConn, error) {
+	if at.Offset > math.MaxUint32 {
+		return nil, fmt.Errorf("binlog offset %d is too large to start a stream at: %w", at.Offset, ErrConnectionLost)
 	}
 	conn, err := dial(ctx)
 	if err != nil {
 		return nil, classify(err)
 	}
-	l, err := ask(ctx, conn, cfg, "", wire.ComBinlogDump, fromMark(conn, at, cfg.ServerID))
+	l, err := startDump(ctx, conn, cfg, "", wire.ComBinlogDump, encodeBinlogDump(conn, at, cfg.ServerID))
 	if err != nil {
 		conn.Close()
 		return nil, err
@@ -70,55 +70,54 @@ func resume(ctx context.Context, dial func(context.Context) (*client.Conn, error
 	return l, nil
 }
 
-// ask prepares the session, with further variables, and sends a command.
-func ask(ctx context.Context, conn *client.Conn, cfg Config, variables string, command byte, body []byte) (l *line, err error) {
+// startDump sets up the session, including the additional variable assignments, and sends the dump command.
+func startDump(ctx context.Context, conn *client.Conn, cfg Config, variables string, command byte, body []byte) (l *dumpConn, err error) {
 	if cfg.ServerID == 0 {
-		return nil, errors.New("the reader needs a server id that nobody else has")
+		return nil, errors.New("the binlog reader requires a unique, nonzero server ID")
 	}
 	if cfg.Heartbeat <= 0 {
 		cfg.Heartbeat = defaultHeartbeat
 	}
-	l = &line{conn: conn, locator: event.NewLocator(), silence: max(silentBeats*cfg.Heartbeat, minSilence)}
+	l = &dumpConn{conn: conn, locator: event.NewLocator(), idleTimeout: max(maxMissedHeartbeats*cfg.Heartbeat, minIdleTimeout)}
 	if cfg.Hub != nil {
 		if l.end, err = End(ctx, conn); err != nil {
 			return nil, classify(err)
 		}
 	}
-	if _, err := conn.Exec(ctx, session(conn, cfg.Heartbeat)+variables); err != nil {
+	if _, err := conn.Exec(ctx, sessionSetupSQL(conn, cfg.Heartbeat)+variables); err != nil {
 		return nil, classify(err)
 	}
 	if l.packets, err = conn.Stream(ctx, command, body); err != nil {
 		return nil, classify(err)
 	}
-	l.watch = time.AfterFunc(l.silence, func() {
-		l.silent.Store(true)
+	l.idleTimer = time.AfterFunc(l.idleTimeout, func() {
+		l.timedOut.Store(true)
 		conn.Kill()
 	})
-	l.watch.Stop()
+	l.idleTimer.Stop()
 	return l, nil
 }
 
-// End asks where a server's binary log ends now. Whatever can be read on the server is before it.
-func End(ctx context.Context, conn *client.Conn) (event.Mark, error) {
+// End returns the current end of the server's binlog. Every change that is visible on the server precedes it.
+func End(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	fl, _, err := flavor.Detect(conn.ServerVersion())
 	if err != nil {
-		return event.Mark{}, err
+		return event.Coordinates{}, err
 	}
 	_, rows, err := conn.QueryAll(ctx, fl.BinlogStatusQuery())
 	if err != nil || len(rows) != 1 {
-		return event.Mark{}, fmt.Errorf("ask where the binary log ends: %w", cmp.Or(err, errors.New("the server has none")))
+		return event.Coordinates{}, fmt.Errorf("query binary log status: %w", cmp.Or(err, errors.New("binary logging is disabled")))
 	}
 	at, err := strconv.ParseUint(rows[0][1].String(), 10, 64)
-	return event.Mark{File: rows[0][0].String(), At: at}, err
+	return event.Coordinates{File: rows[0][0].String(), Offset: at}, err
 }
 
-// session is the statement that prepares the session: a server sends checksums only to those who say that they know them. A
-// MariaDB server is told that the reader knows all events (capability 4).
-func session(conn *client.Conn, heartbeat time.Duration) string {
-	beat := strconv.FormatInt(heartbeat.Nanoseconds(), 10)
-	sql := "SET SESSION net_write_timeout=" + patience
-	for _, side := range []string{"master", "source"} { // MySQL has both words, and will lose the first
-		sql += ", @" + side + "_binlog_checksum=@@global.binlog_checksum, @" + side + "_heartbeat_period=" + beat
+// sessionSetupSQL returns the statement that prepares a session for a dump. The server sends checksums only to clients that declare support for them. On MariaDB, capability 4 declares support for all event types.
+func sessionSetupSQL(conn *client.Conn, heartbeat time.Duration) string {
+	period := strconv.FormatInt(heartbeat.Nanoseconds(), 10)
+	sql := "SET SESSION net_write_timeout=" + netWriteTimeout
+	for _, prefix := range []string{"master", "source"} { // MySQL accepts both; "master" is deprecated
+		sql += ", @" + prefix + "_binlog_checksum=@@global.binlog_checksum, @" + prefix + "_heartbeat_period=" + period
 	}
 	if conn.IsMariaDB() {
 		sql += ", @mariadb_slave_capability=4"
@@ -126,57 +125,56 @@ func session(conn *client.Conn, heartbeat time.Duration) string {
 	return sql
 }
 
-// fromMark makes the body of COM_BINLOG_DUMP: the offset (4), flags (2), the server id (4) and the file's name. (MySQL's and MariaDB's pages on that command.)
-func fromMark(conn *client.Conn, at event.Mark, id uint32) []byte {
-	const annotate = 2 // MariaDB would leave these events out
+// encodeBinlogDump encodes the body of COM_BINLOG_DUMP: offset (4 bytes), flags (2), server ID (4) and file name. See the MySQL and MariaDB protocol documentation.
+func encodeBinlogDump(conn *client.Conn, at event.Coordinates, id uint32) []byte {
+	const annotate = 2 // MariaDB omits Annotate_rows events by default
 	var flags uint16
 	if conn.IsMariaDB() {
 		flags = annotate
 	}
-	body := binary.LittleEndian.AppendUint32(nil, uint32(at.At))
+	body := binary.LittleEndian.AppendUint32(nil, uint32(at.Offset))
 	body = binary.LittleEndian.AppendUint16(body, flags)
 	return append(binary.LittleEndian.AppendUint32(body, id), at.File...)
 }
 
-// fromSet makes the body of COM_BINLOG_DUMP_GTID: flags (2), the server id (4), an empty file name (4 for its length), an offset in it (8) and the set with its length
-// before it (4). (MySQL's page on that command.)
-func fromSet(set gtid.Set, id uint32) []byte {
+// encodeBinlogDumpGTID encodes the body of COM_BINLOG_DUMP_GTID: flags (2 bytes), server ID (4), the length of an empty file name (4), offset (8), the length of the GTID set (4) and the set. See the MySQL protocol documentation.
+func encodeBinlogDumpGTID(set gtid.Set, id uint32) []byte {
 	data := set.AppendBinary(nil)
 	body := binary.LittleEndian.AppendUint16(nil, 0)
 	body = binary.LittleEndian.AppendUint32(body, id)
 	body = binary.LittleEndian.AppendUint32(body, 0)
-	body = binary.LittleEndian.AppendUint64(body, firstEvent)
+	body = binary.LittleEndian.AppendUint64(body, firstEventOffset)
 	body = binary.LittleEndian.AppendUint32(body, uint32(len(data)))
 	return append(body, data...)
 }
 
 // next returns the next event's bytes, which are valid until the next call.
-func (l *line) next() ([]byte, event.Origin, error) {
+func (l *dumpConn) next() ([]byte, event.Origin, error) {
 	for {
-		l.watch.Reset(l.silence)
+		l.idleTimer.Reset(l.idleTimeout)
 		p, err := l.packets.Next()
-		l.watch.Stop()
+		l.idleTimer.Stop()
 		switch {
-		case err != nil && l.silent.Load():
-			return nil, 0, fmt.Errorf("the server sent nothing for %v: %w", l.silence, ErrLost)
+		case err != nil && l.timedOut.Load():
+			return nil, 0, fmt.Errorf("the server sent nothing for %v: %w", l.idleTimeout, ErrConnectionLost)
 		case err != nil:
 			return nil, 0, classify(err)
 		case p[0] != 0:
-			return nil, 0, fmt.Errorf("the server ended the stream: %w", ErrLost)
+			return nil, 0, fmt.Errorf("the server ended the stream: %w", ErrConnectionLost)
 		}
-		if origin, err := l.locator.Pass(p[1:]); err != nil || origin != event.Made || !l.resumed {
+		if origin, err := l.locator.Advance(p[1:]); err != nil || origin != event.OriginArtificial || !l.resumed {
 			return p[1:], origin, err
 		}
 	}
 }
 
-// upToDate says that any other line of the server has the same events behind this one's, and can begin there.
-func (l *line) upToDate() bool {
-	at := l.locator.Mark()
-	return !at.Before(l.end) && at.At <= math.MaxUint32
+// upToDate reports whether another connection to the server can start at this one's coordinates and would receive the same events.
+func (l *dumpConn) upToDate() bool {
+	at := l.locator.Coordinates()
+	return !at.Before(l.end) && at.Offset <= math.MaxUint32
 }
 
-func (l *line) close() {
-	l.watch.Stop()
-	_ = l.conn.Kill() // the server would go on sending
+func (l *dumpConn) close() {
+	l.idleTimer.Stop()
+	_ = l.conn.Kill() // the server would otherwise keep sending
 }

@@ -30,9 +30,9 @@ type source struct {
 	conn *client.Conn
 }
 
-func start(t *testing.T, family string, extra ...string) *source {
+func start(t *testing.T, flavor string, extra ...string) *source {
 	t.Helper()
-	s := &source{Server: servers.StartWith(t, family, servers.Options{Extra: extra}), t: t}
+	s := &source{Server: servers.StartWith(t, flavor, servers.Options{Extra: extra}), t: t}
 	s.conn = s.dial(t)
 	s.exec("SET NAMES utf8mb4, sql_mode='', time_zone='+00:00', character_set_results=NULL, GLOBAL binlog_row_metadata=FULL")
 	return s
@@ -51,7 +51,7 @@ func (s *source) dial(t *testing.T) *client.Conn {
 func (s *source) exec(sql string) {
 	s.t.Helper()
 	if _, err := s.conn.Exec(s.t.Context(), sql); err != nil {
-		s.t.Fatalf("%s: %.300s: %v", s.Family, sql, err)
+		s.t.Fatalf("%s: %.300s: %v", s.Flavor, sql, err)
 	}
 }
 
@@ -59,25 +59,25 @@ func (s *source) rows(sql string) [][]client.Value {
 	s.t.Helper()
 	_, rows, err := s.conn.QueryAll(s.t.Context(), sql)
 	if err != nil {
-		s.t.Fatalf("%s: %.300s: %v", s.Family, sql, err)
+		s.t.Fatalf("%s: %.300s: %v", s.Flavor, sql, err)
 	}
 	return rows
 }
 
 func (s *source) position() gtid.Position {
 	s.t.Helper()
-	family, query := gtid.MySQL, "SELECT @@global.gtid_executed"
-	if s.Family == servers.MariaDB {
-		family, query = gtid.MariaDB, "SELECT @@global.gtid_binlog_pos"
+	flavor, query := gtid.MySQL, "SELECT @@global.gtid_executed"
+	if s.Flavor == servers.MariaDB {
+		flavor, query = gtid.MariaDB, "SELECT @@global.gtid_binlog_pos"
 	}
-	p, err := gtid.Parse(family, s.rows(query)[0][0].String())
+	p, err := gtid.Parse(flavor, s.rows(query)[0][0].String())
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	return p
 }
 
-// open begins a stream behind a position.
+// open starts a stream after the given position.
 func (s *source) open(t *testing.T, from gtid.Position, id uint32) *dump.Stream {
 	t.Helper()
 	stream, err := dump.Open(t.Context(), s.dial(t), dump.Config{From: from, ServerID: id, Heartbeat: 15 * time.Second})
@@ -88,8 +88,8 @@ func (s *source) open(t *testing.T, from gtid.Position, id uint32) *dump.Stream 
 	return stream
 }
 
-// until reads a stream up to the statement "DROP TABLE end", and gives each event to visit.
-func until(t *testing.T, stream *dump.Stream, visit func(e *event.Event)) {
+// readUntilEndMarker calls visit for each event before the statement "DROP TABLE end".
+func readUntilEndMarker(t *testing.T, stream *dump.Stream, visit func(e *event.Event)) {
 	t.Helper()
 	for {
 		e, err := stream.Next()
@@ -103,51 +103,50 @@ func until(t *testing.T, stream *dump.Stream, visit func(e *event.Event)) {
 	}
 }
 
-func (s *source) end() {
+func (s *source) writeEndMarker() {
 	s.t.Helper()
 	s.exec("CREATE TABLE `end` (x INT)")
 	s.exec("DROP TABLE `end`")
 }
 
-// TestValues writes values of all types, and compares what comes by the stream with what SELECT says, and what its literals
-// store with the values.
+// TestValues writes values of every type. It checks that the streamed text matches the SELECT output and that inserting the generated literals reproduces the values.
 func TestValues(t *testing.T) {
 	all := map[string]*source{}
-	for _, family := range servers.Families() {
-		all[family] = start(t, family)
+	for _, flavor := range servers.Flavors() {
+		all[flavor] = start(t, flavor)
 	}
-	for _, family := range servers.Families() {
-		s, other := all[family], all[servers.MySQL]
-		if family == servers.MySQL {
+	for _, flavor := range servers.Flavors() {
+		s, other := all[flavor], all[servers.MySQL]
+		if flavor == servers.MySQL {
 			other = all[servers.MariaDB]
 		}
-		for i, metadata := range []string{"FULL", map[string]string{servers.MySQL: "MINIMAL", servers.MariaDB: "NO_LOG"}[family]} {
-			t.Run(family+" "+metadata, func(t *testing.T) {
+		for i, metadata := range []string{"FULL", map[string]string{servers.MySQL: "MINIMAL", servers.MariaDB: "NO_LOG"}[flavor]} {
+			t.Run(flavor+" "+metadata, func(t *testing.T) {
 				s.t, other.t = t, t
 				s.exec("SET GLOBAL binlog_row_metadata=" + metadata)
-				db := fmt.Sprintf("%s%d", family, i)
+				db := fmt.Sprintf("%s%d", flavor, i)
 				for _, x := range []*source{s, other} {
 					x.exec("CREATE DATABASE " + db + " CHARACTER SET utf8mb4")
 					x.exec("USE " + db)
 				}
-				v := &values{s: s, other: other, t: t, db: db, full: i == 0, tables: map[string]*table{}}
+				v := &valueChecker{s: s, other: other, t: t, db: db, full: i == 0, tables: map[string]*table{}}
 				v.run()
 			})
 		}
 	}
 }
 
-// table is a table with one column v of a type.
+// table is a test table whose column v has the type under test.
 type table struct {
 	*column
 	name string
-	text []client.Value // what SELECT says, by id
-	raw  []string       // what the stream has of an insert
-	sql  []string       // its literal
+	text []client.Value // SELECT output, by id
+	raw  []string       // raw binlog bytes of each inserted value
+	sql  []string       // generated literals
 	seen map[event.Change]int
 }
 
-type values struct {
+type valueChecker struct {
 	s, other *source
 	t        *testing.T
 	db       string
@@ -155,13 +154,13 @@ type values struct {
 	tables   map[string]*table
 }
 
-func (v *values) run() {
+func (v *valueChecker) run() {
 	v.s.exec("CREATE TABLE bytes (b BLOB, bits BIT(9))")
 	v.s.exec("INSERT INTO bytes VALUES (x'00ff', 257)")
 	from := v.s.position()
 	for i := range columns {
 		c := &columns[i]
-		if c.family != "" && c.family != v.s.Family {
+		if c.flavor != "" && c.flavor != v.s.Flavor {
 			continue
 		}
 		tb := &table{column: c, name: fmt.Sprintf("t%d", i), seen: map[event.Change]int{}}
@@ -183,26 +182,26 @@ func (v *values) run() {
 			v.s.exec("DELETE FROM " + tb.name)
 		}
 	}
-	v.s.end()
-	until(v.t, v.s.open(v.t, from, 1001), func(e *event.Event) {
+	v.s.writeEndMarker()
+	readUntilEndMarker(v.t, v.s.open(v.t, from, 1001), func(e *event.Event) {
 		if r, ok := e.Body.(*event.Rows); ok && r.Table.Database == v.db && v.tables[r.Table.Name] != nil {
-			v.original(r)
+			v.checkOriginalRows(r)
 		}
 	})
 	from = v.s.position()
 	for _, tb := range v.tables {
-		v.copies(tb)
+		v.insertCopies(tb)
 	}
-	v.s.end()
-	until(v.t, v.s.open(v.t, from, 1001), func(e *event.Event) {
+	v.s.writeEndMarker()
+	readUntilEndMarker(v.t, v.s.open(v.t, from, 1001), func(e *event.Event) {
 		if r, ok := e.Body.(*event.Rows); ok && r.Table.Database == v.db {
-			v.copied(r)
+			v.checkCopiedRows(r)
 		}
 	})
 }
 
-// define tells the stream's table what information_schema knows.
-func (v *values) define(t *event.Table) {
+// define supplies t with column definitions from information_schema.
+func (v *valueChecker) define(t *event.Table) {
 	defs := []event.Definition{}
 	for _, row := range v.s.rows("SELECT column_name, column_type, character_set_name FROM information_schema.columns WHERE table_schema = '" + t.Database +
 		"' AND table_name = '" + t.Name + "' ORDER BY ordinal_position") {
@@ -213,8 +212,8 @@ func (v *values) define(t *event.Table) {
 	}
 }
 
-// original compares rows that SQL has written.
-func (v *values) original(r *event.Rows) {
+// checkOriginalRows checks the events of the original statements.
+func (v *valueChecker) checkOriginalRows(r *event.Rows) {
 	tb := v.tables[r.Table.Name]
 	if !v.full && r.Table.Columns[1].Name == "" || tb.define {
 		v.define(r.Table)
@@ -232,7 +231,7 @@ func (v *values) original(r *event.Rows) {
 	}
 }
 
-func (v *values) compare(tb *table, r *event.Rows, row *event.Row) {
+func (v *valueChecker) compare(tb *table, r *event.Rows, row *event.Row) {
 	t := v.t
 	idText, err := row.AppendText(nil, 0)
 	var id int
@@ -244,8 +243,8 @@ func (v *values) compare(tb *table, r *event.Rows, row *event.Row) {
 	if err != nil {
 		t.Errorf("%s, %s: text: %v", tb.def, r.Change, err)
 	}
-	if want := tb.text[id]; row.IsNull(1) != want.IsNull() || string(text) != want.String() && (v.full || !tb.encoded) && (!v.full || !tb.blind) {
-		t.Errorf("%s, %s: text %.100q (%.60x), SELECT says %.100q (%.60x); raw %.60x", tb.def, r.Change, text, text, want, want, row.Raw(1))
+	if want := tb.text[id]; row.IsNull(1) != want.IsNull() || string(text) != want.String() && (v.full || !tb.encoded) && (!v.full || !tb.literalOnly) {
+		t.Errorf("%s, %s: text %.100q (%.60x), SELECT returns %.100q (%.60x); raw %.60x", tb.def, r.Change, text, text, want, want, row.Raw(1))
 	}
 	sql, err := row.AppendLiteral(nil, 1)
 	if err != nil {
@@ -254,15 +253,15 @@ func (v *values) compare(tb *table, r *event.Rows, row *event.Row) {
 	if r.Change == event.Insert {
 		tb.raw, tb.sql = append(tb.raw, hex.EncodeToString(row.Raw(1))), append(tb.sql, string(sql))
 	} else if hex.EncodeToString(row.Raw(1)) != tb.raw[id] {
-		t.Errorf("%s: %s has other bytes than the insert: %.60x", tb.def, r.Change, row.Raw(1))
+		t.Errorf("%s: %s bytes differ from the insert: %.60x", tb.def, r.Change, row.Raw(1))
 	}
 }
 
-// copies stores the literals in the same server, and in the other family's.
-func (v *values) copies(tb *table) {
+// insertCopies inserts the generated literals on the same server and on a server of the other flavor.
+func (v *valueChecker) insertCopies(tb *table) {
 	generated := strings.Contains(tb.def, "GENERATED")
 	if len(tb.sql) != len(tb.text) || !generated && (tb.seen[event.Update] != len(tb.text) || tb.seen[event.Delete] != len(tb.text)) {
-		v.t.Errorf("%s: %v rows came of %d", tb.def, tb.seen, len(tb.text))
+		v.t.Errorf("%s: received %v rows, want %d", tb.def, tb.seen, len(tb.text))
 	}
 	if generated {
 		return
@@ -273,25 +272,25 @@ func (v *values) copies(tb *table) {
 			v.t.Errorf("%s: %.200s: %v", tb.def, stmt, err)
 		}
 	}
-	if tb.own || tb.family != "" && !strings.HasPrefix(tb.def, "JSON") || tb.family == ma {
+	if tb.sameFlavorOnly || tb.flavor != "" && !strings.HasPrefix(tb.def, "JSON") || tb.flavor == onlyMariaDB {
 		return
 	}
 	v.other.exec("CREATE TABLE " + tb.name + " (id INT PRIMARY KEY, v " + tb.def + ")")
 	for i, sql := range tb.sql {
 		stmt := fmt.Sprintf("INSERT INTO %s (id, v) VALUES (%d, %s)", tb.name, i, sql)
 		if _, err := v.other.conn.Exec(v.t.Context(), stmt); err != nil {
-			v.t.Errorf("%s in %s: %.200s: %v", tb.def, v.other.Family, stmt, err)
+			v.t.Errorf("%s in %s: %.200s: %v", tb.def, v.other.Flavor, stmt, err)
 		}
 	}
 	for i, row := range v.other.rows("SELECT v FROM " + tb.name + " ORDER BY id") {
 		if got, want := row[0], tb.text[i]; got.IsNull() != want.IsNull() || got.String() != want.String() {
-			v.t.Errorf("%s: %.100s stores %.100q in %s, not %.100q", tb.def, tb.sql[i], got, v.other.Family, want)
+			v.t.Errorf("%s: %.100s stores %.100q in %s, not %.100q", tb.def, tb.sql[i], got, v.other.Flavor, want)
 		}
 	}
 }
 
-// copied compares the bytes that the server wrote of the copies.
-func (v *values) copied(r *event.Rows) {
+// checkCopiedRows compares the binlog bytes of the copies with those of the originals.
+func (v *valueChecker) checkCopiedRows(r *event.Rows) {
 	tb := v.tables[strings.TrimPrefix(r.Table.Name, "copy_")]
 	for r.Next() {
 		row := r.After()
@@ -303,7 +302,7 @@ func (v *values) copied(r *event.Rows) {
 			id |= int(b) << (8 * shift)
 		}
 		if r.Table.Columns[1].Kind() == value.KindJSON {
-			// The precision of decimals may differ, but not what they are.
+			// The precision of decimals may differ, but their values must not.
 			if sql, err := row.AppendLiteral(nil, 1); err != nil || string(sql) != tb.sql[id] {
 				v.t.Errorf("%s: %.200s stores %.200s, %v", tb.def, tb.sql[id], sql, err)
 			}

@@ -15,42 +15,41 @@ import (
 )
 
 const (
-	// maxRatio is more than deflate can make of a byte (1032): what announces more is damaged, before memory is taken for it.
+	// maxRatio is just above deflate's maximum compression ratio of 1032. Data that declares a larger size is rejected as corrupt before memory is allocated.
 	maxRatio = 1040
-	// maxWindow is the largest window that zstd has at its highest level, in bytes.
+	// maxWindow is the zstd window size in bytes at the highest compression level.
 	maxWindow = 128 << 20
-	// firstRead is the memory that an event of a compressed transaction gets before its bytes are there.
-	firstRead = 64 << 10
+	// initialReadSize is the initial allocation for an event in a compressed transaction.
+	initialReadSize = 64 << 10
 )
 
-// unzipper keeps the memory of decompressors.
-type unzipper struct {
+// decompressor holds decompression state and buffers for reuse.
+type decompressor struct {
 	src  bytes.Reader
 	zlib io.ReadCloser
 	raw  io.ReadCloser
 	zstd *zstd.Decoder
-	out  []byte // of plain
+	out  []byte // output of inflateEvent
 	txn  transaction
 }
 
-// plain decompresses MariaDB's form for events: a byte 0x80 with the number of bytes in which the length stands, the
-// length, big-endian, and zlib's format. What it returns is valid until the next call.
-func (z *unzipper) plain(b []byte) ([]byte, error) {
+// inflateEvent decompresses the data of a MariaDB compressed event. The format is one byte (0x80 plus the size of the length field), the big-endian uncompressed length, and zlib data. The result is valid until the next call.
+func (z *decompressor) inflateEvent(b []byte) ([]byte, error) {
 	c := cursor{p: b}
 	kind := c.u8()
-	n := packed.Big(c.take(uint64(kind & 0x07)))
+	n := packed.BigEndian(c.take(uint64(kind & 0x07)))
 	if c.bad || kind&0xf8 != 0x80 {
-		return nil, damaged("the head %#x of compressed data is unknown", kind)
+		return nil, formatErrorf("unknown compression header %#x", kind)
 	}
 	var err error
 	z.out, err = z.inflate(z.out[:0], c.rest(), n, false)
 	return z.out, err
 }
 
-// inflate appends the n bytes that in becomes; raw is deflate's format without zlib's around it.
-func (z *unzipper) inflate(dst, in []byte, n uint64, raw bool) ([]byte, error) {
-	if n > maxEvent || n > uint64(len(in))*maxRatio {
-		return dst, damaged("%d compressed bytes announce %d", len(in), n)
+// inflate decompresses in and appends the resulting n bytes to dst. If raw is true, the input is deflate data without a zlib wrapper.
+func (z *decompressor) inflate(dst, in []byte, n uint64, raw bool) ([]byte, error) {
+	if n > maxEventSize || n > uint64(len(in))*maxRatio {
+		return dst, formatErrorf("%d compressed bytes declare an implausible size of %d", len(in), n)
 	}
 	z.src.Reset(in)
 	r, err := z.reader(raw)
@@ -68,7 +67,7 @@ func (z *unzipper) inflate(dst, in []byte, n uint64, raw bool) ([]byte, error) {
 	return dst, nil
 }
 
-func (z *unzipper) reader(raw bool) (r io.Reader, err error) {
+func (z *decompressor) reader(raw bool) (r io.Reader, err error) {
 	if raw {
 		if z.raw == nil {
 			z.raw = flate.NewReader(&z.src)
@@ -83,15 +82,15 @@ func (z *unzipper) reader(raw bool) (r io.Reader, err error) {
 	return z.zlib, z.zlib.(zlib.Resetter).Reset(&z.src, nil)
 }
 
-// transaction is a compressed one, whose events are decompressed one by one.
+// transaction is a compressed transaction whose events are decompressed one at a time.
 type transaction struct {
 	src bytes.Reader
 	r   io.Reader
-	end uint32 // where it ends in the server's file
+	end uint32 // end offset in the binlog file
 	buf []byte
 }
 
-// Fields of a TRANSACTION_PAYLOAD, and the ways in which it may be compressed.
+// Field types and compression methods of a TRANSACTION_PAYLOAD event.
 const (
 	payloadEnd    = 0
 	payloadMethod = 2
@@ -100,21 +99,21 @@ const (
 	methodNone = 255
 )
 
-// transaction reads MySQL's form: fields with a number and a length before each, until number 0; behind them are the events.
-func (z *unzipper) transaction(c *cursor, end uint32) (*transaction, error) {
+// transaction parses a MySQL TRANSACTION_PAYLOAD event: type-length-value fields terminated by type 0, followed by the events.
+func (z *decompressor) transaction(c *cursor, end uint32) (*transaction, error) {
 	method := uint64(methodZstd)
 	for {
 		kind := c.lenenc()
 		if kind == payloadEnd {
 			break
 		}
-		value := cursor{p: c.text()}
+		value := cursor{p: c.lenencBytes()}
 		if kind == payloadMethod {
 			method = value.lenenc()
 		}
 	}
 	if c.bad {
-		return nil, damaged("the head of a compressed transaction ends too early")
+		return nil, formatErrorf("truncated header of a compressed transaction")
 	}
 	t := &z.txn
 	t.src.Reset(c.rest())
@@ -124,11 +123,11 @@ func (z *unzipper) transaction(c *cursor, end uint32) (*transaction, error) {
 		return t, nil
 	case methodZstd:
 	default:
-		return nil, damaged("a transaction is compressed in the unknown way %d", method)
+		return nil, formatErrorf("unknown transaction compression method %d", method)
 	}
 	var err error
 	if z.zstd == nil {
-		// With one decoder it decompresses in the reader's own goroutine.
+		// With a concurrency of 1, zstd decompresses in the calling goroutine.
 		z.zstd, err = zstd.NewReader(&t.src, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(maxWindow))
 	} else {
 		err = z.zstd.Reset(&t.src)
@@ -140,7 +139,7 @@ func (z *unzipper) transaction(c *cursor, end uint32) (*transaction, error) {
 	return t, nil
 }
 
-// next returns the next event, nil after the last one. The bytes are valid until the next call.
+// next returns the next event, or nil after the last one. The bytes are valid until the next call.
 func (t *transaction) next() ([]byte, error) {
 	t.buf = append(t.buf[:0], make([]byte, headerSize)...)
 	if _, err := io.ReadFull(t.r, t.buf); err != nil {
@@ -150,13 +149,13 @@ func (t *transaction) next() ([]byte, error) {
 		return nil, fmt.Errorf("decompress a transaction: %w: %w", ErrFormat, err)
 	}
 	size := int(binary.LittleEndian.Uint32(t.buf[9:]))
-	if size < headerSize || size > maxEvent {
-		return nil, damaged("an event of %d bytes in a compressed transaction", size)
+	if size < headerSize || size > maxEventSize {
+		return nil, formatErrorf("invalid event size %d in a compressed transaction", size)
 	}
-	// Memory grows with the bytes that come, not with those that are announced.
+	// Grow the buffer as data arrives instead of trusting the declared size.
 	for len(t.buf) < size {
 		at := len(t.buf)
-		n := min(size-at, max(firstRead, at))
+		n := min(size-at, max(initialReadSize, at))
 		if cap(t.buf) < at+n {
 			t.buf = append(make([]byte, 0, at+n), t.buf...)
 		}

@@ -7,10 +7,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// Type is an event's number in the protocol.
+// Type is a binlog event type code.
 type Type byte
 
-// Types of events that are decoded, or known to be harmless.
+// Event types that are decoded or known to be safe to skip.
 const (
 	typeQuery                Type = 2
 	typeStop                 Type = 3
@@ -41,9 +41,8 @@ const (
 	typeMariaQueryCompressed Type = 165
 )
 
-// harmless says that an event changes nothing by itself, so that a reader of changes loses nothing by it. INTVAR, RAND and
-// USER_VAR belong to the statement that follows, which comes as a Query.
-func harmless(t Type) bool {
+// isSkippable reports whether events of type t change no data by themselves. INTVAR, RAND and USER_VAR only provide context for the Query that follows.
+func isSkippable(t Type) bool {
 	switch t {
 	case typeStop, typeIntvar, typeRand, typeUserVar, typeContext, typeViewChange, typeMariaCheckpoint, typeMariaEncryption:
 		return true
@@ -51,44 +50,43 @@ func harmless(t Type) bool {
 	return false
 }
 
-// Rotate (ROTATE) names the file that the next events are from.
+// Rotate (ROTATE) names the binlog file that contains the following events.
 type Rotate struct {
 	File     string
 	Position uint64
 }
 
-// Format (FORMAT_DESCRIPTION) comes first of each file.
+// Format (FORMAT_DESCRIPTION) is the first event of each binlog file.
 type Format struct {
 	// Server is the version of the server that wrote the file.
 	Server string
-	Family gtid.Family
-	// Checksums says that each event has one. They are compared by the decoder.
+	Flavor gtid.Flavor
+	// Checksums is true if events have checksums. The decoder verifies them.
 	Checksums bool
 }
 
-// PreviousGTIDs (PREVIOUS_GTIDS) is what a MySQL server had logged before the file began.
+// PreviousGTIDs (PREVIOUS_GTIDS) is the GTID set that a MySQL server logged before the current file.
 type PreviousGTIDs struct{ Set gtid.Set }
 
-// GTIDList (GTID_LIST) is what a MariaDB server had logged before the file began: the last transaction of each server in
-// each domain. If the event is artificial it is the place in the stream instead.
+// GTIDList (GTID_LIST) is a MariaDB server's binlog state at the start of the file: the last GTID of each server in each domain. An artificial event carries the stream's current position instead.
 type GTIDList struct{ List []gtid.Triple }
 
 // XID (XID) is the commit of a transaction.
 type XID struct{ ID uint64 }
 
-// XAPrepare (XA_PREPARE) ends the first part of a distributed transaction, or commits it if OnePhase.
+// XAPrepare (XA_PREPARE) prepares an XA transaction, or commits it if OnePhase is set.
 type XAPrepare struct {
 	OnePhase bool
 	XA       XA
 }
 
-// XA names a distributed transaction.
+// XA is the identifier of an XA transaction.
 type XA struct {
 	Format         uint32
 	Global, Branch []byte
 }
 
-// Heartbeat (HEARTBEAT) says that there is nothing to send, or that known transactions are being skipped.
+// Heartbeat (HEARTBEAT) is sent when the server is idle or is skipping transactions that the reader already has.
 type Heartbeat struct {
 	File     string
 	Position uint64
@@ -100,7 +98,7 @@ type Annotation struct{ Text []byte }
 // Unknown is an event that this package does not decode.
 type Unknown struct {
 	Data []byte
-	// Skip says that a reader of changes may pass over it. If not, it may have changed data, and the reader must stop.
+	// Skip is true if the event is safe to ignore. Otherwise it may have changed data, and the consumer must stop.
 	Skip bool
 }
 
@@ -114,8 +112,7 @@ func (*Heartbeat) body()     {}
 func (*Annotation) body()    {}
 func (*Unknown) body()       {}
 
-// readFormat reads the version of the format (2 bytes), that of the server (50), a time (4), the length of headers (1), a
-// byte for each type of event, and the number of the checksums' algorithm (1).
+// readFormat parses a FORMAT_DESCRIPTION event: binlog version (2 bytes), server version (50), timestamp (4), header length (1), one byte per event type, and checksum algorithm (1).
 func (d *Decoder) readFormat(e *Event, c *cursor) error {
 	version := c.u16()
 	server, _, _ := bytes.Cut(c.take(50), []byte{0})
@@ -123,23 +120,23 @@ func (d *Decoder) readFormat(e *Event, c *cursor) error {
 	header := c.u8()
 	rest := c.rest()
 	if c.bad || version != 4 || header != headerSize || len(rest) < int(typeXID) {
-		return damaged("version %d of the format with headers of %d bytes", version, header)
+		return formatErrorf("unsupported binlog format version %d with header length %d", version, header)
 	}
 	alg := rest[len(rest)-1]
 	if alg > 1 {
-		return damaged("checksums of the unknown kind %d", alg)
+		return formatErrorf("unknown checksum algorithm %d", alg)
 	}
-	f := Format{Server: string(server), Family: gtid.MySQL, Checksums: alg == 1}
+	f := Format{Server: string(server), Flavor: gtid.MySQL, Checksums: alg == 1}
 	if strings.Contains(f.Server, "MariaDB") {
-		f.Family = gtid.MariaDB
+		f.Flavor = gtid.MariaDB
 	}
-	d.format, d.sums, d.known = f, f.Checksums, true
-	d.forget() // another file may be another server's, with other numbers of tables
+	d.format, d.hasChecksums, d.formatKnown = f, f.Checksums, true
+	d.clearTables() // table IDs may differ in the next file
 	e.Body = &f
 	return nil
 }
 
-func readList(c *cursor) *GTIDList {
+func readGTIDList(c *cursor) *GTIDList {
 	const size = 16
 	n := uint64(c.u32() & (1<<28 - 1)) // the upper bits are flags
 	if n > uint64(len(c.p)/size) {
@@ -160,7 +157,7 @@ func readXAPrepare(c *cursor) *XAPrepare {
 	return b
 }
 
-// readHeartbeat2 reads fields of a type, a length and a value, until the type 0.
+// readHeartbeat2 parses type-length-value fields terminated by type 0.
 func readHeartbeat2(c *cursor) *Heartbeat {
 	const file, position = 1, 2
 	b := &Heartbeat{}
@@ -169,7 +166,7 @@ func readHeartbeat2(c *cursor) *Heartbeat {
 		if kind == 0 {
 			break
 		}
-		value := cursor{p: c.text()}
+		value := cursor{p: c.lenencBytes()}
 		switch kind {
 		case file:
 			b.File = string(value.p)

@@ -5,8 +5,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// cursor takes fields from the front of p. After the first that is not there all are zero and bad stays set: callers look
-// once, at the end. What it returns is part of p.
+// cursor consumes fields from the front of p. After a read past the end, bad stays set and all reads return zero, so callers check it once at the end. Returned slices alias p.
 type cursor struct {
 	p   []byte
 	bad bool
@@ -22,8 +21,8 @@ func (c *cursor) take(n uint64) []byte {
 	return b
 }
 
-// num reads a little-endian number of n bytes, at most 8.
-func (c *cursor) num(n uint64) uint64 { return packed.Little(c.take(n)) }
+// num reads an n-byte little-endian integer, where n is at most 8.
+func (c *cursor) num(n uint64) uint64 { return packed.LittleEndian(c.take(n)) }
 
 func (c *cursor) u8() byte    { return byte(c.num(1)) }
 func (c *cursor) u16() uint16 { return uint16(c.num(2)) }
@@ -41,10 +40,10 @@ func (c *cursor) lenenc() uint64 {
 	return v
 }
 
-// text reads bytes with their length before them, length-encoded.
-func (c *cursor) text() []byte { return c.take(c.lenenc()) }
+// lenencBytes reads a length-encoded string.
+func (c *cursor) lenencBytes() []byte { return c.take(c.lenenc()) }
 
-// short reads bytes with their length before them in one byte.
-func (c *cursor) short() []byte { return c.take(uint64(c.u8())) }
+// shortBytes reads a string with a one-byte length prefix.
+func (c *cursor) shortBytes() []byte { return c.take(uint64(c.u8())) }
 
 func (c *cursor) rest() []byte { return c.take(uint64(len(c.p))) }

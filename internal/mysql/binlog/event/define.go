@@ -8,41 +8,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 )
 
-// Definition is what information_schema.COLUMNS says about a column.
+// Definition is a column definition from information_schema.COLUMNS.
 type Definition struct {
 	Name string // COLUMN_NAME
 	Type string // COLUMN_TYPE, such as "int(5) unsigned zerofill"
-	// Charset is CHARACTER_SET_NAME, "" if that is NULL.
+	// Charset is CHARACTER_SET_NAME, or "" if that is NULL.
 	Charset string
 }
 
-// Defined says whether the stream or Define has told enough about all columns for their literals. Texts may need more: the
-// names of ENUMs and SETs, and what no stream tells, see Define.
+// Defined reports whether every column has enough metadata for AppendLiteral. AppendText may need more, such as ENUM and SET member names; see Define.
 func (t *Table) Defined() bool {
 	for i := range t.Columns {
 		c := &t.Columns[i]
-		if c.op == opInt && !c.signed || c.text() && c.Charset == "" {
+		if c.op == opInt && !c.signKnown || c.isText() && c.Charset == "" {
 			return false
 		}
 	}
 	return true
 }
 
-// Define adds what the stream does not say: with MariaDB's usual settings signs, names and character sets; from every
-// server the widths of ZEROFILL columns, the fixed digits of FLOAT(M,D), the digits of seconds in MariaDB's old formats,
-// and which BINARY columns are MariaDB's UUID, INET6 and INET4. The definitions are all columns of the table in their
-// order, as they were when the rows changed. The names of ENUMs and SETs that are learned here are UTF-8.
+// Define supplies column metadata that the binlog omits. With MariaDB's default settings this includes signedness, names and character sets. The binlog never contains ZEROFILL widths, the scale of FLOAT(M,D), the fractional seconds precision of MariaDB's legacy temporal formats, or which BINARY columns are MariaDB UUID, INET6 or INET4.
 //
-// An error says that the definitions are not those of the table that the stream describes: it was altered in between.
+// defs must list all columns in table order, as they were when the rows changed. ENUM and SET member names taken from defs are UTF-8. An error means that defs does not match the table map because the table has been altered.
 func (t *Table) Define(defs []Definition) error {
 	if len(defs) != len(t.Columns) {
-		return fmt.Errorf("the table %s.%s has %d columns in the replication stream and %d in its definition: it was altered since",
+		return fmt.Errorf("table %s.%s has %d columns in the replication stream but %d in its definition: it was altered after the event was logged",
 			t.Database, t.Name, len(t.Columns), len(defs))
 	}
 	columns := append([]Column(nil), t.Columns...)
 	for i := range defs {
 		if !columns[i].define(&defs[i]) {
-			return fmt.Errorf("column %d of the table %s.%s is now %s %s, and is another one in the replication stream (type %d): it was altered since",
+			return fmt.Errorf("column %d of table %s.%s is now %s %s, which does not match the replication stream (type %d): the table was altered after the event was logged",
 				i+1, t.Database, t.Name, defs[i].Name, defs[i].Type, columns[i].code)
 		}
 	}
@@ -50,29 +46,29 @@ func (t *Table) Define(defs []Definition) error {
 	return nil
 }
 
-// define says whether the definition fits the column.
+// define applies d to the column and reports whether they match.
 func (c *Column) define(d *Definition) bool {
 	if c.Name != "" && !strings.EqualFold(c.Name, d.Name) {
 		return false
 	}
 	c.Name = d.Name
-	word, args, attributes := splitType(d.Type)
-	if !c.fits(word) {
+	typeName, args, attributes := splitType(d.Type)
+	if !c.matchesType(typeName) {
 		return false
 	}
 	unsigned := strings.Contains(attributes, "unsigned")
-	if c.signed && c.Unsigned != unsigned {
+	if c.signKnown && c.Unsigned != unsigned {
 		return false
 	}
 	switch c.op {
 	case opInt, opDecimal, opFloat, opDouble:
-		c.defineNumber(word, args, unsigned, strings.Contains(attributes, "zerofill"))
+		c.defineNumber(typeName, args, unsigned, strings.Contains(attributes, "zerofill"))
 	case opEnum, opSet:
 		if c.Names == nil {
 			c.Names = parseNames(args)
 		}
 	}
-	if digits, err := strconv.Atoi(args); err == nil && digits > 0 && digits <= maxSeconds && c.old() {
+	if digits, err := strconv.Atoi(args); err == nil && digits > 0 && digits <= maxFractionDigits && c.isLegacyTemporal() {
 		time, datetime, timestamp := packed.HiresSizes(digits)
 		c.scale = digits
 		switch c.op {
@@ -89,10 +85,10 @@ func (c *Column) define(d *Definition) bool {
 		c.Charset = "utf8mb3"
 	case d.Charset != "":
 		c.Charset = d.Charset
-	case c.text():
+	case c.isText():
 		c.Charset = binaryCharset
 	}
-	switch word {
+	switch typeName {
 	case "uuid":
 		c.op = opUUID
 	case "inet6":
@@ -103,13 +99,13 @@ func (c *Column) define(d *Definition) bool {
 	return true
 }
 
-// defineNumber takes signs and, of ZEROFILL columns, the width of their text.
-func (c *Column) defineNumber(word, args string, unsigned, zerofill bool) {
-	c.Unsigned, c.signed = unsigned, true
+// defineNumber sets the signedness, the scale and the ZEROFILL display width.
+func (c *Column) defineNumber(typeName, args string, unsigned, zerofill bool) {
+	c.Unsigned, c.signKnown = unsigned, true
 	m, d, fixed := strings.Cut(args, ",")
 	width, err := strconv.Atoi(m)
 	if err != nil {
-		width = map[string]int{"float": 12, "double": 22, "tinyint": 3, "smallint": 5, "mediumint": 8, "int": 10, "bigint": 20}[word]
+		width = map[string]int{"float": 12, "double": 22, "tinyint": 3, "smallint": 5, "mediumint": 8, "int": 10, "bigint": 20}[typeName]
 	}
 	if c.op == opFloat || c.op == opDouble {
 		if n, err := strconv.Atoi(d); err == nil && fixed {
@@ -117,65 +113,65 @@ func (c *Column) defineNumber(word, args string, unsigned, zerofill bool) {
 		}
 	}
 	if c.op == opDecimal && c.scale > 0 {
-		width++ // the point
+		width++ // decimal point
 	}
 	if zerofill {
 		c.digits = min(width, 255)
 	}
 }
 
-// splitType cuts "decimal(10,2) unsigned" into its parts, the first and the last in lower case.
-func splitType(text string) (word, args, attributes string) {
-	word, rest, ok := strings.Cut(text, "(")
+// splitType splits a type such as "decimal(10,2) unsigned" into name, arguments and attributes. The name and attributes are lowercased.
+func splitType(text string) (typeName, args, attributes string) {
+	typeName, rest, ok := strings.Cut(text, "(")
 	if !ok {
-		word, rest, _ = strings.Cut(text, " ")
-		return strings.ToLower(word), "", strings.ToLower(rest)
+		typeName, rest, _ = strings.Cut(text, " ")
+		return strings.ToLower(typeName), "", strings.ToLower(rest)
 	}
 	if end := strings.LastIndexByte(rest, ')'); end >= 0 {
 		args, rest = rest[:end], rest[end+1:]
 	}
-	return strings.ToLower(word), args, strings.ToLower(rest)
+	return strings.ToLower(typeName), args, strings.ToLower(rest)
 }
 
-// fits says whether a type's name can be that of the column's values.
-func (c *Column) fits(word string) bool {
+// matchesType reports whether the SQL type name is compatible with the column's binlog type.
+func (c *Column) matchesType(typeName string) bool {
 	switch c.op {
 	case opInt:
-		return map[string]byte{"tinyint": codeTiny, "smallint": codeShort, "mediumint": codeInt24, "int": codeLong, "bigint": codeLongLong}[word] == c.code
+		return map[string]byte{"tinyint": codeTiny, "smallint": codeShort, "mediumint": codeInt24, "int": codeLong, "bigint": codeLongLong}[typeName] == c.code
 	case opFloat:
-		return word == "float"
+		return typeName == "float"
 	case opDouble:
-		return word == "double"
+		return typeName == "double"
 	case opDecimal:
-		return word == "decimal"
+		return typeName == "decimal"
 	case opBit:
-		return word == "bit"
+		return typeName == "bit"
 	case opYear:
-		return word == "year"
+		return typeName == "year"
 	case opDate:
-		return word == "date"
+		return typeName == "date"
 	case opTime, opOldTime, opHiresTime:
-		return word == "time"
+		return typeName == "time"
 	case opDateTime, opOldDateTime, opHiresDateTime:
-		return word == "datetime"
+		return typeName == "datetime"
 	case opTimestamp, opOldTimestamp, opHiresTimestamp:
-		return word == "timestamp"
+		return typeName == "timestamp"
 	case opEnum:
-		return word == "enum"
+		return typeName == "enum"
 	case opSet:
-		return word == "set"
+		return typeName == "set"
 	case opJSON:
-		return word == "json"
+		return typeName == "json"
 	case opFixed, opUUID, opINET6, opINET4:
-		return word == "char" || word == "binary" || word == "uuid" && c.size == 16 || word == "inet6" && c.size == 16 || word == "inet4" && c.size == 4
+		return typeName == "char" || typeName == "binary" || typeName == "uuid" && c.size == 16 || typeName == "inet6" && c.size == 16 || typeName == "inet4" && c.size == 4
 	case opString, opCompressed:
-		return strings.HasSuffix(word, "char") || strings.HasSuffix(word, "text") || strings.HasSuffix(word, "blob") || word == "varbinary" || word == "json" ||
-			word == "vector"
+		return strings.HasSuffix(typeName, "char") || strings.HasSuffix(typeName, "text") || strings.HasSuffix(typeName, "blob") || typeName == "varbinary" || typeName == "json" ||
+			typeName == "vector"
 	}
 	return true
 }
 
-// parseNames reads a list of names in quotes with the escapes that the servers write.
+// parseNames parses the quoted, escaped member list of an ENUM or SET type.
 func parseNames(args string) [][]byte {
 	names := [][]byte{}
 	for i := 0; i < len(args); i++ {

@@ -4,26 +4,24 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// GTID (GTID, ANONYMOUS_GTID, GTID_TAGGED) begins a transaction of a MySQL server: a Query with BEGIN follows, or a
-// statement that is a transaction by itself.
+// GTID (GTID, ANONYMOUS_GTID, GTID_TAGGED) starts a MySQL transaction. It is followed by a BEGIN query or by a standalone statement.
 type GTID struct {
 	SID gtid.SID
-	// Number is 0 if the transaction is anonymous: the server has no GTIDs.
+	// Number is 0 for an anonymous transaction, which is logged when GTIDs are disabled.
 	Number int64
-	// Committed is when the transaction was committed first, in microseconds since 1970; 0 before MySQL 8.0.
+	// Committed is the original commit timestamp in Unix microseconds, or 0 before MySQL 8.0.
 	Committed uint64
-	// Length is the size of all events of the transaction in the server's file, this one included; 0 before MySQL 8.0.
+	// Length is the size of the transaction in the binlog, including this event, or 0 before MySQL 8.0.
 	Length uint64
 }
 
-// MariaDBGTID (MariaDB's GTID) begins a transaction, in place of a BEGIN.
+// MariaDBGTID (GTID) starts a MariaDB transaction and replaces BEGIN.
 type MariaDBGTID struct {
 	GTID gtid.Triple
-	// Standalone says that one statement follows, and nothing that ends it.
+	// Standalone is true if a single statement follows without a terminating commit.
 	Standalone bool
 	DDL        bool
-	// Prepared says that an XAPrepare ends the events, and not a commit; Completed, that the statement that follows commits
-	// such a transaction or rolls it back. XA is its name in both cases.
+	// Prepared is true if the event group ends with an XAPrepare instead of a commit. Completed is true if the next statement commits or rolls back a prepared transaction. In both cases XA identifies the transaction.
 	Prepared, Completed bool
 	XA                  XA
 }
@@ -31,12 +29,10 @@ type MariaDBGTID struct {
 func (*GTID) body()        {}
 func (*MariaDBGTID) body() {}
 
-// originalFollows is the highest bit of the 7 bytes of a commit's time: another server committed the transaction first, and
-// its time follows.
-const originalFollows = 1 << 55
+// hasOriginalCommitTime is the top bit of the 7-byte commit timestamp. If it is set, the transaction originated on another server and the original commit timestamp follows.
+const hasOriginalCommitTime = 1 << 55
 
-// readGTID reads flags (1), the UUID (16), the number (8), and since 5.7 what orders transactions for appliers (1, 8, 8);
-// since 8.0 one or two times (7 each) and the length. What follows is the servers' versions.
+// readGTID parses a GTID event: flags (1 byte), UUID (16) and transaction number (8). MySQL 5.7 adds the logical clock (1, 8, 8). MySQL 8.0 adds one or two commit timestamps (7 each) and the transaction length. The server versions that follow are ignored.
 func readGTID(c *cursor, anonymous bool) *GTID {
 	b := &GTID{}
 	c.u8()
@@ -50,7 +46,7 @@ func readGTID(c *cursor, anonymous bool) *GTID {
 	}
 	c.take(17)
 	b.Committed = c.num(7)
-	if b.Committed&originalFollows != 0 {
+	if b.Committed&hasOriginalCommitTime != 0 {
 		b.Committed = c.num(7)
 	}
 	if len(c.p) > 0 {
@@ -59,7 +55,7 @@ func readGTID(c *cursor, anonymous bool) *GTID {
 	return b
 }
 
-// Fields of a tagged GTID, by their numbers.
+// Field IDs of a tagged GTID event.
 const (
 	tagFlags     = 0
 	tagUUID      = 1
@@ -71,9 +67,7 @@ const (
 	tagLastKnown = 11
 )
 
-// readTagged reads the format of MySQL's serialization library (dev.mysql.com/doc/dev/mysql-server, "MySQL Serialization
-// Library"): a version, the size, the last field that a reader must know, and fields, each behind its number. Unsigned and
-// signed integers have lengths of their own, see varint.
+// readTagged parses a tagged GTID event, which uses the "MySQL Serialization Library" format (dev.mysql.com/doc/dev/mysql-server): version, size, the ID of the last non-ignorable field, and the fields, each prefixed by its ID. Integers have variable length; see varint.
 func readTagged(c *cursor) *GTID {
 	b := &GTID{}
 	version, size, last := varint(c), varint(c), varint(c)
@@ -88,7 +82,7 @@ func readTagged(c *cursor) *GTID {
 				b.SID.UUID[i] = byte(varint(c))
 			}
 		case tagNumber:
-			b.Number = signed(varint(c))
+			b.Number = zigzagDecode(varint(c))
 		case tagName:
 			b.SID.Tag = string(c.take(varint(c)))
 		case tagCommitted:
@@ -98,15 +92,14 @@ func readTagged(c *cursor) *GTID {
 		case tagLength:
 			b.Length = varint(c)
 		default:
-			// All other fields are integers; unknown ones would come last, and nothing of them is needed.
+			// All other known fields are integers. Unknown fields would come last and are not needed.
 			varint(c)
 		}
 	}
 	return b
 }
 
-// varint reads an integer whose first byte ends in as many ones as bytes follow; with up to seven of them a zero and the
-// number's lowest bits stand above.
+// varint reads a variable-length integer. The number of trailing one bits in the first byte is the number of additional bytes. If that is less than 8, the rest of the first byte holds a zero bit and the low bits of the value.
 func varint(c *cursor) uint64 {
 	first := c.u8()
 	n := 0
@@ -119,10 +112,10 @@ func varint(c *cursor) uint64 {
 	return c.num(uint64(n))<<(7-n) | uint64(first>>(n+1))
 }
 
-// signed reads the sign from the lowest bit.
-func signed(v uint64) int64 { return int64(v>>1) ^ -int64(v&1) }
+// zigzagDecode decodes an integer whose lowest bit is the sign.
+func zigzagDecode(v uint64) int64 { return int64(v>>1) ^ -int64(v&1) }
 
-// Flags of MariaDB's GTID.
+// Flags of a MariaDB GTID event.
 const (
 	mariaStandalone  = 0x1
 	mariaGroupCommit = 0x2
@@ -131,8 +124,7 @@ const (
 	mariaCompleted   = 0x80
 )
 
-// readMariaGTID reads the sequence number (8), the domain (4) and flags (1), then, as flags say, the number of a group
-// commit (8) and the name of a distributed transaction. What may follow serves parallel appliers.
+// readMariaGTID parses a MariaDB GTID event: sequence number (8 bytes), domain (4) and flags (1). Depending on the flags, a group commit ID (8) and an XA identifier follow. The remaining data is for parallel replication and is ignored.
 func readMariaGTID(c *cursor, server uint32) *MariaDBGTID {
 	b := &MariaDBGTID{}
 	b.GTID = gtid.Triple{Seq: c.u64(), Domain: c.u32(), Server: server}

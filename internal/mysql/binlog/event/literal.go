@@ -8,13 +8,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendLiteral appends the column's value as an SQL literal that stores the same value in a column of the same definition,
-// on a server of either family, by a session in utf8mb4 with an empty sql_mode and the time_zone '+00:00'. NULL and an absent column are NULL.
+// AppendLiteral appends column i as an SQL literal that reproduces the value in an identically defined column on MySQL or MariaDB. The session must use utf8mb4, an empty sql_mode and time_zone '+00:00'. An absent column yields NULL. Errors are as for AppendText.
 //
-// What only one family has (JSON values that are no text, such as dates) is told to it in a comment that only it reads, and
-// the other gets the text. An ENUM and a SET are numbers, so their names must be in the same order. Errors are those of
-// AppendText. One thing is lost: bytes within JSON that came from a column of the type BINARY or TINYBLOB, MEDIUMBLOB,
-// LONGBLOB become those of a VARBINARY or BLOB, which shows in the number that JSON text has before them.
+// JSON values with MySQL-specific types, such as dates, use executable comments so that MySQL gets the typed value and MariaDB gets the text. ENUM and SET values are written as numbers, so the members must be in the same order on the target.
+//
+// One detail is not preserved. Binary values inside JSON that came from BINARY, TINYBLOB, MEDIUMBLOB or LONGBLOB columns become VARBINARY or BLOB, which changes the "base64:typeN" prefix in the JSON text.
 func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 	raw := r.Raw(i)
 	if raw == nil {
@@ -23,24 +21,24 @@ func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 	c := &r.table.Columns[i]
 	switch c.op {
 	case opInt:
-		if !c.signed {
+		if !c.signKnown {
 			return dst, c.undefined(i)
 		}
 		if c.Unsigned {
-			return strconv.AppendUint(dst, packed.Little(raw), 10), nil
+			return strconv.AppendUint(dst, packed.LittleEndian(raw), 10), nil
 		}
 		return strconv.AppendInt(dst, c.int(raw), 10), nil
 	case opDecimal:
 		return packed.AppendDecimal(dst, raw, c.size, c.scale), nil
 	case opFloat:
-		// The digits of the double, since a server reads a double first and rounds that.
-		return strconv.AppendFloat(dst, float64(math.Float32frombits(uint32(packed.Little(raw)))), 'e', -1, 64), nil
+		// Use double precision, because the server parses a double and then rounds it.
+		return strconv.AppendFloat(dst, float64(math.Float32frombits(uint32(packed.LittleEndian(raw)))), 'e', -1, 64), nil
 	case opDouble:
-		return strconv.AppendFloat(dst, math.Float64frombits(packed.Little(raw)), 'e', -1, 64), nil
+		return strconv.AppendFloat(dst, math.Float64frombits(packed.LittleEndian(raw)), 'e', -1, 64), nil
 	case opBit:
-		return strconv.AppendUint(dst, packed.Big(raw), 10), nil
+		return strconv.AppendUint(dst, packed.BigEndian(raw), 10), nil
 	case opEnum, opSet:
-		return strconv.AppendUint(dst, packed.Little(raw), 10), nil
+		return strconv.AppendUint(dst, packed.LittleEndian(raw), 10), nil
 	case opYear:
 		return packed.AppendYear(dst, raw), nil
 	case opBytes:
@@ -55,9 +53,9 @@ func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 			return dst, c.undefined(i)
 		}
 		if c.Charset == binaryCharset {
-			// With all bytes it is also what a column of the type UUID or INET6 takes that nobody has defined as one.
-			var mem [255]byte
-			return value.AppendBinary(dst, mem[:max(copy(mem[:], raw), min(c.size, len(mem)))]), nil
+			// Padded to full length, the value is also valid for a UUID or INET6 column that Define has not identified.
+			var buf [255]byte
+			return value.AppendBinary(dst, buf[:max(copy(buf[:], raw), min(c.size, len(buf)))]), nil
 		}
 		return c.appendString(dst, raw), nil
 	case opCompressed:
@@ -69,7 +67,7 @@ func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 	case opJSON:
 		out, ok := packed.AppendJSONLiteral(dst, raw)
 		if !ok {
-			return dst, damaged("a JSON value of %d bytes", len(raw))
+			return dst, formatErrorf("malformed JSON value of %d bytes", len(raw))
 		}
 		return out, nil
 	}

@@ -6,75 +6,75 @@ import (
 	"math"
 )
 
-// Mark is a place in the files of a server's binary log.
-type Mark struct {
+// Coordinates identifies a location in a server's binlog by file name and offset.
+type Coordinates struct {
 	File string
-	// At is in bytes from the file's beginning.
-	At uint64
+	// Offset is the byte offset from the start of the file.
+	Offset uint64
 }
 
-// Before compares the places of one server. Its files differ in their numbers, which may have grown by a digit.
-func (m Mark) Before(n Mark) bool {
-	return cmp.Or(cmp.Compare(len(m.File), len(n.File)), cmp.Compare(m.File, n.File), cmp.Compare(m.At, n.At)) < 0
+// Before reports whether m precedes n. Both must come from the same server. Shorter file names sort first, because the numeric suffix can gain a digit.
+func (m Coordinates) Before(n Coordinates) bool {
+	return cmp.Or(cmp.Compare(len(m.File), len(n.File)), cmp.Compare(m.File, n.File), cmp.Compare(m.Offset, n.Offset)) < 0
 }
 
-// Origin says where a payload of a stream comes from.
+// Origin classifies where an event in a stream came from.
 type Origin uint8
 
-// The origins.
+// Event origins.
 const (
-	// Logged is an event of the server's files, or says that these go on in another one.
-	Logged Origin = iota
-	// Beat is a heartbeat.
-	Beat
-	// Made is anything else that the server has made for one stream, such as the format at its beginning.
-	Made
+	// OriginBinlog is an event read from a binlog file, or a rotation to the next file.
+	OriginBinlog Origin = iota
+	// OriginHeartbeat is a heartbeat.
+	OriginHeartbeat
+	// OriginArtificial is any other event that the server generated for this stream, such as the initial format description.
+	OriginArtificial
 )
 
-// Locator follows where a stream is in the server's files, without decoding what changes data. It is for one goroutine at a time.
+// Locator tracks a stream's binlog coordinates without decoding data events. It is not safe for concurrent use.
 type Locator struct {
-	at      Mark
+	at      Coordinates
 	decoder *Decoder
 }
 
-// NewLocator makes a locator for a stream that begins.
+// NewLocator creates a locator for a new stream.
 func NewLocator() *Locator { return &Locator{decoder: NewDecoder()} }
 
-// Mark is behind the last payload; zero before the stream has named a file.
-func (l *Locator) Mark() Mark { return l.at }
+// Coordinates returns the end of the last event, or the zero value until the stream has named a file.
+func (l *Locator) Coordinates() Coordinates { return l.at }
 
-// Pass takes the next payload, as Decoder.Feed does. Errors wrap ErrFormat.
-func (l *Locator) Pass(raw []byte) (Origin, error) {
+// Advance moves past one raw event, given in the same form as for Decoder.Feed. Errors wrap ErrFormat.
+func (l *Locator) Advance(raw []byte) (Origin, error) {
 	if len(raw) < headerSize {
-		return Made, damaged("an event of %d bytes", len(raw))
+		return OriginArtificial, formatErrorf("invalid event size %d", len(raw))
 	}
 	e := &Event{Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), End: binary.LittleEndian.Uint32(raw[13:]), Flags: binary.LittleEndian.Uint16(raw[17:])}
 	if e.Type == typeRotate || e.Type == typeFormat || e.Type == typeHeartbeat || e.Type == typeHeartbeat2 {
 		var err error
 		if e, err = l.decoder.decode(raw, false); err != nil {
-			return Made, err
+			return OriginArtificial, err
 		}
 	}
 	switch b := e.Body.(type) {
 	case *Rotate:
-		was := l.at
-		if l.at = (Mark{b.File, b.Position}); was == (Mark{}) || was == l.at {
-			return Made, nil
+		prev := l.at
+		if l.at = (Coordinates{b.File, b.Position}); prev == (Coordinates{}) || prev == l.at {
+			return OriginArtificial, nil
 		}
-		return Logged, nil
-	case *Heartbeat: // what the reader has already is passed over without an event
-		if now := (Mark{b.File, b.Position}); l.at.Before(now) {
+		return OriginBinlog, nil
+	case *Heartbeat: // the server may have skipped transactions that the reader already has
+		if now := (Coordinates{b.File, b.Position}); l.at.Before(now) {
 			l.at = now
 		}
-		return Beat, nil
+		return OriginHeartbeat, nil
 	}
 	switch {
 	case e.Artificial(), e.End == 0 && (e.Type == typeFormat || e.Type == typeMariaEncryption):
-		return Made, nil
-	case e.End == 0: // from 11.4 on MariaDB does not write it within transactions
-		l.at.At += uint64(len(raw))
-	default: // only the lower 32 bits are said, and a large transaction makes a file longer
-		l.at.At = (l.at.At+uint64(len(raw)))&^math.MaxUint32 | uint64(e.End)
+		return OriginArtificial, nil
+	case e.End == 0: // MariaDB 11.4 and later omit the offset inside transactions
+		l.at.Offset += uint64(len(raw))
+	default: // the header has only 32 bits, but a large transaction can take a file past 4 GiB
+		l.at.Offset = (l.at.Offset+uint64(len(raw)))&^math.MaxUint32 | uint64(e.End)
 	}
-	return Logged, nil
+	return OriginBinlog, nil
 }

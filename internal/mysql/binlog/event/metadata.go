@@ -5,7 +5,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Kinds of metadata about columns, the same in both families. (MySQL's class Table_map_event lists them.)
+// Optional metadata field types, which are the same in MySQL and MariaDB. See MySQL's Table_map_event class.
 const (
 	metaSignedness     = 1
 	metaDefaultCharset = 2
@@ -23,31 +23,30 @@ const (
 
 const binaryCharset = "binary"
 
-// metadata reads what stands behind the columns' types: blocks with a number and a length before each, about those columns,
-// in order, that the subject applies to. Blocks of unknown numbers are passed over.
-func (t *Table) metadata(c *cursor) error {
+// readMetadata parses the optional metadata of a table map. Each type-length-value field covers the columns that it applies to, in table order. Unknown fields are skipped.
+func (t *Table) readMetadata(c *cursor) error {
 	for len(c.p) > 0 {
 		kind := c.u8()
-		b := cursor{p: c.text()}
+		b := cursor{p: c.lenencBytes()}
 		switch kind {
 		case metaSignedness:
-			t.bits(&b, counted, func(col *Column, set bool) { col.Unsigned, col.signed = set && col.op != opYear, true })
+			t.readBitmap(&b, hasSignednessBit, func(col *Column, set bool) { col.Unsigned, col.signKnown = set && col.op != opYear, true })
 		case metaVisibility:
-			t.bits(&b, func(*Column) bool { return true }, func(col *Column, set bool) { col.Invisible = !set })
+			t.readBitmap(&b, func(*Column) bool { return true }, func(col *Column, set bool) { col.Invisible = !set })
 		case metaDefaultCharset:
-			t.defaultCharset(&b, t.charsets)
+			t.defaultCharset(&b, t.hasCharsetEntry)
 		case metaEnumDefault:
-			t.defaultCharset(&b, (*Column).named)
+			t.defaultCharset(&b, (*Column).isEnumOrSet)
 		case metaCharset:
-			t.each(&b, t.charsets, func(col *Column) { t.setCharset(col, b.lenenc()) })
+			t.each(&b, t.hasCharsetEntry, func(col *Column) { t.setCharset(col, b.lenenc()) })
 		case metaEnumCharset:
-			t.each(&b, (*Column).named, func(col *Column) { t.setCharset(col, b.lenenc()) })
+			t.each(&b, (*Column).isEnumOrSet, func(col *Column) { t.setCharset(col, b.lenenc()) })
 		case metaName:
-			t.each(&b, func(*Column) bool { return true }, func(col *Column) { col.Name = string(b.text()) })
+			t.each(&b, func(*Column) bool { return true }, func(col *Column) { col.Name = string(b.lenencBytes()) })
 		case metaSetNames:
-			t.each(&b, func(col *Column) bool { return col.op == opSet }, func(col *Column) { col.Names = names(&b) })
+			t.each(&b, func(col *Column) bool { return col.op == opSet }, func(col *Column) { col.Names = readNames(&b) })
 		case metaEnumNames:
-			t.each(&b, func(col *Column) bool { return col.op == opEnum }, func(col *Column) { col.Names = names(&b) })
+			t.each(&b, func(col *Column) bool { return col.op == opEnum }, func(col *Column) { col.Names = readNames(&b) })
 		case metaGeometry:
 			t.each(&b, func(col *Column) bool { return col.code == codeGeometry }, func(col *Column) { col.Geometry = byte(b.lenenc()) })
 		case metaSimpleKey, metaPrefixKey:
@@ -57,36 +56,35 @@ func (t *Table) metadata(c *cursor) error {
 					part.Prefix = int(min(b.lenenc(), 1<<16))
 				}
 				if part.Column >= len(t.Columns) {
-					return damaged("a key of %s.%s has column %d of %d", t.Database, t.Name, part.Column, len(t.Columns))
+					return formatErrorf("primary key of %s.%s references column %d, but the table has %d columns", t.Database, t.Name, part.Column, len(t.Columns))
 				}
 				t.PrimaryKey = append(t.PrimaryKey, part)
 			}
 		}
 		if c.bad || b.bad {
-			return damaged("the metadata %d of the table %s.%s ends too early", kind, t.Database, t.Name)
+			return formatErrorf("metadata field %d of table %s.%s is truncated", kind, t.Database, t.Name)
 		}
 	}
 	return nil
 }
 
-// counted says whether the signedness of a column is told. A YEAR has a bit too, which says nothing.
-func counted(c *Column) bool {
+// hasSignednessBit reports whether the column appears in the signedness bitmap. YEAR does, although its bit is meaningless.
+func hasSignednessBit(c *Column) bool {
 	return c.op == opInt || c.op == opFloat || c.op == opDouble || c.op == opDecimal || c.op == opYear
 }
 
-// text says whether the column has a character set, other than an ENUM or SET, which have blocks of their own.
-func (c *Column) text() bool { return c.op == opString || c.op == opFixed || c.op == opCompressed }
+// isText reports whether the column has a character set. It excludes ENUM and SET, which have separate metadata fields.
+func (c *Column) isText() bool { return c.op == opString || c.op == opFixed || c.op == opCompressed }
 
-// charsets says whether the character set of a column is told with those of text. MariaDB tells that of geometry too, which
-// is none.
-func (t *Table) charsets(c *Column) bool {
-	return c.text() || t.variant == gtid.MariaDB && c.code == codeGeometry
+// hasCharsetEntry reports whether the column appears in the character set metadata. MariaDB also lists geometry columns there, although they have no character set.
+func (t *Table) hasCharsetEntry(c *Column) bool {
+	return c.isText() || t.flavor == gtid.MariaDB && c.code == codeGeometry
 }
 
-func (c *Column) named() bool { return c.op == opEnum || c.op == opSet }
+func (c *Column) isEnumOrSet() bool { return c.op == opEnum || c.op == opSet }
 
-// bits gives a bit to each column that it applies to, the highest of a byte first.
-func (t *Table) bits(b *cursor, applies func(*Column) bool, set func(*Column, bool)) {
+// readBitmap assigns one bit to each applicable column, most significant bit first.
+func (t *Table) readBitmap(b *cursor, applies func(*Column) bool, set func(*Column, bool)) {
 	n := 0
 	for i := range t.Columns {
 		if col := &t.Columns[i]; applies(col) {
@@ -108,10 +106,9 @@ func (t *Table) each(b *cursor, applies func(*Column) bool, read func(*Column)) 
 	}
 }
 
-// defaultCharset reads the collation that most columns have, and those that have another, by their place among the columns
-// that it applies to.
+// defaultCharset parses the default collation and its exceptions, which are indexed by position among the applicable columns.
 func (t *Table) defaultCharset(b *cursor, applies func(*Column) bool) {
-	usual := b.lenenc()
+	defaultID := b.lenenc()
 	other := map[uint64]uint64{}
 	for len(b.p) > 0 {
 		at := b.lenenc()
@@ -121,24 +118,24 @@ func (t *Table) defaultCharset(b *cursor, applies func(*Column) bool) {
 	t.each(b, applies, func(col *Column) {
 		id, ok := other[n]
 		if !ok {
-			id = usual
+			id = defaultID
 		}
 		t.setCharset(col, id)
 		n++
 	})
 }
 
-// setCharset takes the character set of a collation; it stays "" if the collation is newer than this package.
+// setCharset sets the column's character set from a collation ID. It remains "" if the collation is unknown.
 func (t *Table) setCharset(col *Column, id uint64) {
 	if id >= 1<<16 || col.code == codeGeometry {
 		return
 	}
-	if c, ok := value.CollationByID(t.variant, uint16(id)); ok {
+	if c, ok := value.CollationByID(t.flavor, uint16(id)); ok {
 		col.Charset = c.Charset
 	}
 }
 
-func names(b *cursor) [][]byte {
+func readNames(b *cursor) [][]byte {
 	n := b.lenenc()
 	if n > uint64(len(b.p)) {
 		b.bad = true
@@ -146,7 +143,7 @@ func names(b *cursor) [][]byte {
 	}
 	out := make([][]byte, n)
 	for i := range out {
-		out[i] = append([]byte{}, b.text()...)
+		out[i] = append([]byte{}, b.lenencBytes()...)
 	}
 	return out
 }

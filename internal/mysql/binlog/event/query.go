@@ -2,30 +2,27 @@ package event
 
 import "bytes"
 
-// Query (QUERY) is a statement: BEGIN, COMMIT, ROLLBACK, SAVEPOINT, XA ..., a change of definitions, or a change of rows if
-// the server does not log these as rows.
+// Query (QUERY) is a logged statement: BEGIN, COMMIT, ROLLBACK, SAVEPOINT, XA, DDL, or DML under statement-based logging.
 type Query struct {
-	// Database was the session's default one. "" is none.
+	// Database is the session's default database. It may be empty.
 	Database []byte
 	Text     []byte
-	// Error is the number of the error that the statement ended with, 0 for none.
+	// Error is the error code of the statement, or 0 on success.
 	Error uint16
-	// SQLMode has the bits of sql_mode as the server numbers them; HasMode says that it is known.
+	// SQLMode is the server's sql_mode bitmask. It is valid only if HasMode is true.
 	SQLMode uint64
 	HasMode bool
-	// Client, Connection and Server are the numbers of the collations of character_set_client, collation_connection and
-	// collation_server; 0 is not known. Text is in Client's character set.
+	// Client, Connection and Server are the collation IDs of character_set_client, collation_connection and collation_server, or 0 if unknown. Text is in the character set of Client.
 	Client, Connection, Server uint16
-	// Microseconds are those of the event's time; 0 if the statement does not depend on them.
+	// Microseconds is the fractional part of the event's timestamp, or 0 if the statement does not use it.
 	Microseconds uint32
-	// TimeZone is the session's time_zone; nil if the statement does not depend on it.
+	// TimeZone is the session's time_zone, or nil if the statement does not use it.
 	TimeZone []byte
 }
 
 func (*Query) body() {}
 
-// readQuery reads the thread (4), a duration (4), the length of the database's name (1), the error (2), the length of the
-// session's variables (2), these, the name, a zero byte, and the text.
+// readQuery parses a QUERY event: thread ID (4 bytes), execution time (4), database name length (1), error code (2), status variables length (2), status variables, NUL-terminated database name and statement text.
 func (d *Decoder) readQuery(c *cursor, compressed bool) (*Query, error) {
 	b := &Query{}
 	c.take(8)
@@ -38,17 +35,17 @@ func (d *Decoder) readQuery(c *cursor, compressed bool) (*Query, error) {
 	if c.bad {
 		return b, nil
 	}
-	b.variables(&vars)
+	b.readStatusVars(&vars)
 	if compressed {
 		var err error
-		if b.Text, err = d.zip.plain(b.Text); err != nil {
+		if b.Text, err = d.zip.inflateEvent(b.Text); err != nil {
 			return nil, err
 		}
 	}
 	return b, nil
 }
 
-// Numbers of the session's variables in a QUERY.
+// Status variable codes of a QUERY event.
 const (
 	varFlags         = 0
 	varSQLMode       = 1
@@ -68,9 +65,8 @@ const (
 	varMariaXID      = 129
 )
 
-// variables reads the session's variables: each has its number before it, and a length that the number implies. It stops at
-// the first that it does not know, as the servers do: those that matter come first.
-func (b *Query) variables(c *cursor) {
+// readStatusVars parses the status variables. Each starts with a code that implies its length. Like the servers, it stops at the first unknown code; the relevant variables come first.
+func (b *Query) readStatusVars(c *cursor) {
 	for len(c.p) > 0 && !c.bad {
 		switch c.u8() {
 		case varSQLMode:
@@ -79,15 +75,15 @@ func (b *Query) variables(c *cursor) {
 		case varCharset:
 			b.Client, b.Connection, b.Server = c.u16(), c.u16(), c.u16()
 		case varTimeZone:
-			b.TimeZone = c.short()
+			b.TimeZone = c.shortBytes()
 		case varOldCatalog:
-			c.short()
+			c.shortBytes()
 			c.u8()
 		case varCatalog:
-			c.short()
+			c.shortBytes()
 		case varInvoker:
-			c.short()
-			c.short()
+			c.shortBytes()
+			c.shortBytes()
 		case varDatabases:
 			const tooMany = 254
 			n := c.u8()

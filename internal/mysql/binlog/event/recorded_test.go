@@ -19,21 +19,21 @@ import (
 	"github.com/pelorusdb/pelorus/test/servers"
 )
 
-var rewrite = flag.Bool("rewrite", false, "record the streams of real servers again, and write what the decoder makes of them")
+var rewrite = flag.Bool("rewrite", false, "record new streams from real servers and regenerate the golden files")
 
-// ten is a table of an ordinary application, for the benchmark too.
-const ten = `CREATE TABLE ten (id BIGINT UNSIGNED PRIMARY KEY, account INT, name VARCHAR(40), mail VARCHAR(80), price DECIMAL(10,2), made DATETIME,
+// tenColumnTable is a typical application table. The benchmark also uses it.
+const tenColumnTable = `CREATE TABLE ten (id BIGINT UNSIGNED PRIMARY KEY, account INT, name VARCHAR(40), mail VARCHAR(80), price DECIMAL(10,2), made DATETIME,
 	changed TIMESTAMP(3) NULL, state ENUM('new','paid','sent'), gone TINYINT, score DOUBLE)`
 
-// recorded is what the servers were told for testdata.
-func recorded(family string) []string {
+// recordedStatements returns the statements that produced the recordings in testdata.
+func recordedStatements(flavor string) []string {
 	var rows []string
 	for i := range 30 {
 		rows = append(rows, fmt.Sprintf("(%d, %d, 'customer %d', 'customer%d@example.com', %d.%02d, '2024-02-%02d 12:34:%02d', '2024-03-01 01:02:03.%03d', %d, 0, %d.5)",
 			1<<40+i, i*1000, i, i, i*37, i, 1+i%28, i, i, 1+i%3, i))
 	}
 	out := []string{
-		"SET time_zone='+00:00', sql_mode='', GLOBAL binlog_row_metadata=FULL", "CREATE DATABASE d CHARACTER SET utf8mb4", "USE d", ten,
+		"SET time_zone='+00:00', sql_mode='', GLOBAL binlog_row_metadata=FULL", "CREATE DATABASE d CHARACTER SET utf8mb4", "USE d", tenColumnTable,
 		"INSERT INTO ten VALUES " + strings.Join(rows, ", "),
 		`CREATE TABLE types (id INT PRIMARY KEY, a VARCHAR(300) CHARACTER SET latin1, b BINARY(5), c CHAR(20), d DECIMAL(30,10), f FLOAT, t TIME(3), da DATE, y YEAR, s SET('a','b'), bits BIT(11),
 			g GEOMETRY, j JSON, bl BLOB, u MEDIUMINT UNSIGNED, KEY (u))`,
@@ -42,7 +42,7 @@ func recorded(family string) []string {
 		"UPDATE types SET u = 7, a = 'changed' WHERE id = 1", "DELETE FROM types WHERE id = 2",
 		"XA START 'g','b'", "DELETE FROM types", "XA END 'g','b'", "XA PREPARE 'g','b'", "XA ROLLBACK 'g','b'",
 	}
-	if family == servers.MariaDB {
+	if flavor == servers.MariaDB {
 		return append(out, "CREATE TABLE own (id UUID, a INET6, z TEXT COMPRESSED)", "INSERT INTO own VALUES (UUID(), '::1', REPEAT('compressed ', 20))",
 			"SET GLOBAL log_bin_compress=ON, GLOBAL log_bin_compress_min_len=10", "INSERT INTO own VALUES (NULL, NULL, REPEAT('again ', 20))")
 	}
@@ -51,9 +51,9 @@ func recorded(family string) []string {
 		"SET binlog_transaction_compression=ON, binlog_rows_query_log_events=ON", "INSERT INTO types (id, a) VALUES (5, REPEAT('compressed ', 20))")
 }
 
-// record writes the events that a server makes of the statements, one in a line.
-func record(t *testing.T, family, file string) {
-	s := servers.Start(t, family)
+// record runs the statements on a server and writes the resulting events to file, one per line.
+func record(t *testing.T, flavor, file string) {
+	s := servers.Start(t, flavor)
 	dial := func() *client.Conn {
 		c, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
 		if err != nil {
@@ -63,7 +63,7 @@ func record(t *testing.T, family, file string) {
 		return c
 	}
 	c := dial()
-	for _, sql := range recorded(family) {
+	for _, sql := range recordedStatements(flavor) {
 		if _, err := c.Exec(t.Context(), sql); err != nil {
 			t.Fatalf("%.200s: %v", sql, err)
 		}
@@ -76,7 +76,7 @@ func record(t *testing.T, family, file string) {
 	if _, err := c.Exec(t.Context(), "SET @master_binlog_checksum=@@global.binlog_checksum, @source_binlog_checksum=@@global.binlog_checksum, @mariadb_slave_capability=4"); err != nil {
 		t.Fatal(err)
 	}
-	// From the first byte, with flag 1: end at the end; the reader's id is 9.
+	// Start at the first event, with flag 1 (stop at the end of the binlog) and server ID 9.
 	p, err := c.Stream(t.Context(), wire.ComBinlogDump, []byte{4, 0, 0, 0, 1, 0, 9, 0, 0, 0}, []byte(logs[len(logs)-1][0].String()))
 	if err != nil {
 		t.Fatal(err)
@@ -98,9 +98,9 @@ func record(t *testing.T, family, file string) {
 }
 
 // load reads recorded events.
-func load(t testing.TB, family string) [][]byte {
+func load(t testing.TB, flavor string) [][]byte {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("testdata", family+".hex"))
+	text, err := os.ReadFile(filepath.Join("testdata", flavor+".hex"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func load(t testing.TB, family string) [][]byte {
 	return out
 }
 
-// describe prints an event and its rows as people can compare them.
+// describe prints an event and its rows in a form that is easy to diff.
 func describe(w *bufio.Writer, e *event.Event) {
 	fmt.Fprintf(w, "%d %d ", e.Type, e.Flags)
 	switch b := e.Body.(type) {
@@ -155,17 +155,17 @@ func describe(w *bufio.Writer, e *event.Event) {
 	}
 }
 
-// TestRecorded decodes what real servers sent, and compares with what was found right when it was recorded.
+// TestRecorded decodes streams recorded from real servers and compares the result with golden files.
 func TestRecorded(t *testing.T) {
-	for _, family := range servers.Families() {
-		t.Run(family, func(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
 			if *rewrite {
-				record(t, family, filepath.Join("testdata", family+".hex"))
+				record(t, flavor, filepath.Join("testdata", flavor+".hex"))
 			}
 			var got bytes.Buffer
 			w := bufio.NewWriter(&got)
 			d := event.NewDecoder()
-			for _, payload := range load(t, family) {
+			for _, payload := range load(t, flavor) {
 				d.Feed(payload)
 				for {
 					e, err := d.Next()
@@ -179,7 +179,7 @@ func TestRecorded(t *testing.T) {
 				}
 			}
 			w.Flush()
-			file := filepath.Join("testdata", family+".txt")
+			file := filepath.Join("testdata", flavor+".txt")
 			if *rewrite {
 				if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil {
 					t.Fatal(err)
@@ -192,20 +192,20 @@ func TestRecorded(t *testing.T) {
 			a, b := strings.Split(got.String(), "\n"), strings.Split(string(want), "\n")
 			for i := range min(len(a), len(b)) {
 				if a[i] != b[i] {
-					t.Fatalf("line %d is\n%s\nand was\n%s", i+1, a[i], b[i])
+					t.Fatalf("line %d: got\n%s\nwant\n%s", i+1, a[i], b[i])
 				}
 			}
 			if len(a) != len(b) {
-				t.Errorf("%d lines, there were %d", len(a), len(b))
+				t.Errorf("got %d lines, want %d", len(a), len(b))
 			}
 		})
 	}
 }
 
-// TestDamaged turns over each byte of each event in turn: the checksum finds all of it.
-func TestDamaged(t *testing.T) {
-	for _, family := range servers.Families() {
-		events := load(t, family)
+// TestChecksumDetectsCorruption flips a bit in one byte of an event at a time and expects ErrFormat.
+func TestChecksumDetectsCorruption(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		events := load(t, flavor)
 		for i, payload := range events[2:] {
 			for at := range payload {
 				d := event.NewDecoder()
@@ -219,7 +219,7 @@ func TestDamaged(t *testing.T) {
 				b[at] ^= 0x10
 				d.Feed(b)
 				if _, err := d.Next(); !errors.Is(err, event.ErrFormat) {
-					t.Fatalf("%s: event %d of type %d with byte %d changed: %v", family, i+2, payload[4], at, err)
+					t.Fatalf("%s: event %d of type %d with byte %d changed: %v", flavor, i+2, payload[4], at, err)
 				}
 				if at > 200 {
 					break
@@ -229,8 +229,8 @@ func TestDamaged(t *testing.T) {
 	}
 }
 
-// TestDefineAltered gives definitions that are not those of the rows.
-func TestDefineAltered(t *testing.T) {
+// TestDefineRejectsAlteredTable passes definitions that do not match the table map.
+func TestDefineRejectsAlteredTable(t *testing.T) {
 	d := event.NewDecoder()
 	var table *event.Table
 	for _, payload := range load(t, servers.MySQL) {
@@ -244,27 +244,26 @@ func TestDefineAltered(t *testing.T) {
 			break
 		}
 	}
-	right := func() []event.Definition {
+	validDefs := func() []event.Definition {
 		return []event.Definition{{"id", "bigint unsigned", ""}, {"account", "int", ""}, {"name", "varchar(40)", "utf8mb4"}, {"mail", "varchar(80)", "utf8mb4"}, {"price", "decimal(10,2)", ""},
 			{"made", "datetime", ""}, {"changed", "timestamp(3)", ""}, {"state", "enum('new','paid','sent')", "utf8mb4"}, {"gone", "tinyint", ""}, {"score", "double", ""}}
 	}
-	if err := table.Define(right()); err != nil {
+	if err := table.Define(validDefs()); err != nil {
 		t.Error(err)
 	}
 	for i, wrong := range map[int]event.Definition{0: {"id", "bigint", ""}, 1: {"account", "bigint", ""}, 2: {"name", "int", ""}, 3: {"email", "varchar(80)", "utf8mb4"}} {
-		defs := right()
+		defs := validDefs()
 		defs[i] = wrong
 		if err := table.Define(defs); err == nil {
 			t.Errorf("%+v is accepted for column %d", wrong, i)
 		}
 	}
-	if err := table.Define(right()[1:]); err == nil {
+	if err := table.Define(validDefs()[1:]); err == nil {
 		t.Error("nine definitions are accepted for ten columns")
 	}
 }
 
-// frames is the fuzzer's form of a stream: of each event its length (4 bytes), type, and what is between header and
-// checksum. The format says that there are no checksums, so that changed bytes are looked at.
+// frames encodes events as fuzzer input: length (4 bytes), type and body. It disables checksums in the format description so that mutated bytes reach the parsers.
 func frames(payloads ...[]byte) []byte {
 	const header, sum = 19, 4
 	var out []byte
@@ -281,8 +280,8 @@ func frames(payloads ...[]byte) []byte {
 }
 
 func FuzzDecode(f *testing.F) {
-	for _, family := range servers.Families() {
-		events := load(f, family)
+	for _, flavor := range servers.Flavors() {
+		events := load(f, flavor)
 		for i, p := range events[2:] {
 			if p[4] == 19 {
 				f.Add(frames(events[1], p, events[i+3]))
@@ -293,7 +292,7 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
 		d, l := event.NewDecoder(), event.NewLocator()
-		var mem []byte
+		var buf []byte
 		for len(in) >= 5 {
 			n := min(int(binary.LittleEndian.Uint32(in)), len(in)-5)
 			p := make([]byte, 19, 19+n)
@@ -301,29 +300,29 @@ func FuzzDecode(f *testing.F) {
 			binary.LittleEndian.PutUint32(p[9:], uint32(19+n))
 			p = append(p, in[5:5+n]...)
 			in = in[5+n:]
-			if _, err := l.Pass(p); err != nil {
-				known(t, err)
+			if _, err := l.Advance(p); err != nil {
+				requireSentinelError(t, err)
 			}
 			d.Feed(p)
 			for {
 				e, err := d.Next()
 				if err != nil {
-					known(t, err)
+					requireSentinelError(t, err)
 					return
 				}
 				if e == nil {
 					break
 				}
 				if r, ok := e.Body.(*event.Rows); ok {
-					mem = values(t, r, mem)
+					buf = formatAllValues(t, r, buf)
 				}
 			}
 		}
 	})
 }
 
-// values asks for all that can be asked of rows.
-func values(t *testing.T, r *event.Rows, mem []byte) []byte {
+// formatAllValues formats every value of every row as text and as a literal.
+func formatAllValues(t *testing.T, r *event.Rows, buf []byte) []byte {
 	for r.Next() {
 		for _, row := range []*event.Row{r.Before(), r.After()} {
 			if row == nil {
@@ -331,28 +330,28 @@ func values(t *testing.T, r *event.Rows, mem []byte) []byte {
 			}
 			for i := range row.Len() {
 				var err error
-				mem, err = row.AppendText(mem[:0], i)
-				known(t, err)
-				mem, err = row.AppendLiteral(mem[:0], i)
-				known(t, err)
+				buf, err = row.AppendText(buf[:0], i)
+				requireSentinelError(t, err)
+				buf, err = row.AppendLiteral(buf[:0], i)
+				requireSentinelError(t, err)
 			}
 		}
 	}
-	known(t, r.Err())
-	return mem
+	requireSentinelError(t, r.Err())
+	return buf
 }
 
-// known fails the test if an error is none of those that callers know.
-func known(t *testing.T, err error) {
+// requireSentinelError fails the test unless err is nil or wraps one of the package's sentinel errors.
+func requireSentinelError(t *testing.T, err error) {
 	if err != nil && !errors.Is(err, event.ErrFormat) && !errors.Is(err, event.ErrPartial) && !errors.Is(err, event.ErrUndefined) {
 		t.Fatal(err)
 	}
 }
 
-// BenchmarkRows decodes rows of ten columns: finding the values, making texts of all, making literals of all.
+// BenchmarkRows decodes ten-column rows in three modes: locating the values, formatting text and formatting literals.
 func BenchmarkRows(b *testing.B) {
-	for _, family := range servers.Families() {
-		events := load(b, family)
+	for _, flavor := range servers.Flavors() {
+		events := load(b, flavor)
 		var table, rows []byte
 		for i, p := range events {
 			if p[4] == 19 && table == nil {
@@ -360,7 +359,7 @@ func BenchmarkRows(b *testing.B) {
 			}
 		}
 		for _, mode := range []string{"find", "text", "literal"} {
-			b.Run(family+"/"+mode, func(b *testing.B) {
+			b.Run(flavor+"/"+mode, func(b *testing.B) {
 				d := event.NewDecoder()
 				d.Feed(events[1])
 				if _, err := d.Next(); err != nil {
@@ -368,7 +367,7 @@ func BenchmarkRows(b *testing.B) {
 				}
 				b.ReportAllocs()
 				n := 0
-				var mem []byte
+				var buf []byte
 				for b.Loop() {
 					for _, p := range [][]byte{table, rows} {
 						d.Feed(p)
@@ -380,12 +379,12 @@ func BenchmarkRows(b *testing.B) {
 						for ok && r.Next() {
 							n++
 							row := r.After()
-							mem = mem[:0]
+							buf = buf[:0]
 							for i := 0; i < row.Len() && mode != "find"; i++ {
 								if mode == "text" {
-									mem, err = row.AppendText(mem, i)
+									buf, err = row.AppendText(buf, i)
 								} else {
-									mem, err = row.AppendLiteral(mem, i)
+									buf, err = row.AppendLiteral(buf, i)
 								}
 								if err != nil {
 									b.Fatal(err)

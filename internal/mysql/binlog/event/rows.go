@@ -6,17 +6,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event/packed"
 )
 
-// Change is what happened to rows.
+// Change is the type of a row change.
 type Change byte
 
-// The changes.
+// Row change types.
 const (
 	Insert Change = iota + 1
 	Update
 	Delete
 )
 
-// String is the change in one word.
+// String returns "insert", "update" or "delete".
 func (c Change) String() string {
 	switch c {
 	case Insert:
@@ -29,8 +29,7 @@ func (c Change) String() string {
 	return "unknown"
 }
 
-// rowsType says which change an event of rows is about, whether it is of the newer form, and whether MariaDB compressed it;
-// 0: it is no such event.
+// rowsType returns the change type of a rows event, whether it uses the v2 format, and whether it uses MariaDB compression. The change is 0 if t is not a rows event.
 func rowsType(t Type) (c Change, v2, compressed bool) {
 	switch {
 	case t >= 23 && t <= 25:
@@ -45,44 +44,42 @@ func rowsType(t Type) (c Change, v2, compressed bool) {
 	return 0, false, false
 }
 
-// Rows (WRITE_ROWS, UPDATE_ROWS, DELETE_ROWS of all versions) are changed rows of a table. Next goes through them.
+// Rows (all versions of WRITE_ROWS, UPDATE_ROWS and DELETE_ROWS) holds changed rows of one table. Use Next to iterate over them.
 type Rows struct {
 	Table  *Table
 	Change Change
-	// Last says that the statement has no more rows, in this table or others.
+	// Last is true for the final rows event of a statement, across all tables.
 	Last bool
 
 	before, after Row
-	left          []byte
+	remaining     []byte
 	err           error
 }
 
 func (*Rows) body() {}
 
-// readRows reads the table's number (6), flags (2), in the newer form something for other engines with its length, itself
-// included, before it (2), the number of columns, which of them the rows have before and after the change, and takes the
-// rows.
+// readRows parses a rows event: table ID (6 bytes), flags (2), column count, column bitmaps of the before and after images, and row data. In v2 the flags are followed by extra data, whose 2-byte length prefix counts itself.
 func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body, error) {
 	id := c.num(6)
 	last := c.u16()&flagStatementEnded != 0
 	if v2 {
 		extra := uint64(c.u16())
 		if extra < 2 {
-			return nil, damaged("rows with %d bytes of additions", extra)
+			return nil, formatErrorf("rows event has invalid extra data length %d", extra)
 		}
 		c.take(extra - 2)
 	}
-	d.ended = d.ended || last
+	d.statementEnded = d.statementEnded || last
 	if id == dummyTable && !c.bad {
-		return &Unknown{Skip: true}, nil // it only ends a statement
+		return &Unknown{Skip: true}, nil // only marks the end of a statement
 	}
 	t := d.tables[id]
 	if t == nil {
-		return nil, damaged("rows of the table %d, which was not described", id)
+		return nil, formatErrorf("rows event for table ID %d has no table map", id)
 	}
 	n := c.lenenc()
 	if n != uint64(len(t.Columns)) {
-		return nil, damaged("rows of %d columns of the table %s.%s, which has %d", n, t.Database, t.Name, len(t.Columns))
+		return nil, formatErrorf("rows event has %d columns, but table %s.%s has %d", n, t.Database, t.Name, len(t.Columns))
 	}
 	r := &d.rows
 	*r = Rows{Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]}, after: Row{zip: &d.zip, fields: r.after.fields[:0]}}
@@ -91,60 +88,60 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	if change == Update {
 		second = c.take((n + 7) / 8)
 	}
-	if r.left = c.rest(); c.bad {
-		return nil, damaged("rows of %s.%s that end too early", t.Database, t.Name)
+	if r.remaining = c.rest(); c.bad {
+		return nil, formatErrorf("rows event for %s.%s is truncated", t.Database, t.Name)
 	}
 	if change != Insert {
-		r.before.begin(t, first)
+		r.before.reset(t, first)
 	}
 	if change != Delete {
-		r.after.begin(t, second)
+		r.after.reset(t, second)
 	}
 	if compressed {
 		var err error
-		if r.left, err = d.zip.plain(r.left); err != nil {
+		if r.remaining, err = d.zip.inflateEvent(r.remaining); err != nil {
 			return nil, err
 		}
 	}
 	return r, nil
 }
 
-// Next goes to the next row; false after the last one, or if the rest can't be read: see Err.
+// Next advances to the next row. It returns false after the last row or on a decoding error; see Err.
 func (r *Rows) Next() bool {
-	if len(r.left) == 0 || r.err != nil {
+	if len(r.remaining) == 0 || r.err != nil {
 		return false
 	}
 	if r.Table.unsized {
-		r.err = fmt.Errorf("the table %s.%s has times in MariaDB's old format, with nobody knows how many digits: %w; call Table.Define",
+		r.err = fmt.Errorf("table %s.%s has temporal columns of unknown precision in MariaDB's legacy format: %w; call Table.Define",
 			r.Table.Database, r.Table.Name, ErrUndefined)
 		return false
 	}
-	at := len(r.left)
+	at := len(r.remaining)
 	if r.Change != Insert {
 		r.split(&r.before)
 	}
 	if r.Change != Delete && r.err == nil {
 		r.split(&r.after)
 	}
-	if r.err == nil && len(r.left) == at {
-		r.err = damaged("rows of %s.%s without a column", r.Table.Database, r.Table.Name)
+	if r.err == nil && len(r.remaining) == at {
+		r.err = formatErrorf("rows event for %s.%s has no columns", r.Table.Database, r.Table.Name)
 	}
 	return r.err == nil
 }
 
 func (r *Rows) split(row *Row) {
-	n, ok := row.split(r.left)
+	n, ok := row.split(r.remaining)
 	if !ok {
-		r.err = damaged("a row of %s.%s ends too early", r.Table.Database, r.Table.Name)
+		r.err = formatErrorf("row of %s.%s is truncated", r.Table.Database, r.Table.Name)
 		return
 	}
-	r.left = r.left[n:]
+	r.remaining = r.remaining[n:]
 }
 
-// Err returns why Next stopped before the last row; nil if it did not.
+// Err returns the error that stopped Next, if any.
 func (r *Rows) Err() error { return r.err }
 
-// Before returns the current row as it was; nil of an insert. It is valid until the next Next.
+// Before returns the before image of the current row, or nil for an insert. It is valid until the next call to Next.
 func (r *Rows) Before() *Row {
 	if r.Change == Insert {
 		return nil
@@ -152,7 +149,7 @@ func (r *Rows) Before() *Row {
 	return &r.before
 }
 
-// After returns the current row as it is now; nil of a delete. It is valid until the next Next.
+// After returns the after image of the current row, or nil for a delete. It is valid until the next call to Next.
 func (r *Rows) After() *Row {
 	if r.Change == Delete {
 		return nil
@@ -160,51 +157,50 @@ func (r *Rows) After() *Row {
 	return &r.after
 }
 
-// Row is a row before or after a change. Columns are numbered as in Table.Columns.
+// Row is a before or after image of a row. Columns are indexed as in Table.Columns.
 type Row struct {
 	table  *Table
 	fields []field
 	data   []byte
-	zip    *unzipper
-	// present has a bit for each column that is in the row.
-	present []byte
-	here    int // how many
+	zip    *decompressor
+	// present is the bitmap of the columns included in the image.
+	present    []byte
+	numPresent int // bits set in present
 }
 
-// field is where a value is in the row's data.
+// field is the byte range of a value in Row.data.
 type field struct{ start, end uint32 }
 
-// absent and null are starts of fields that are no values.
+// Sentinel values of field.start for absent and NULL columns.
 const (
 	absent = 1<<32 - 1
 	null   = 1<<32 - 2
 )
 
-// begin sets which columns of the table the row has.
-func (r *Row) begin(t *Table, present []byte) {
-	r.table, r.present, r.here = t, present, 0
+// reset sets the table and the columns included in the image.
+func (r *Row) reset(t *Table, present []byte) {
+	r.table, r.present, r.numPresent = t, present, 0
 	if cap(r.fields) < len(t.Columns) {
 		r.fields = make([]field, len(t.Columns))
 	}
 	r.fields = r.fields[:len(t.Columns)]
 	for i := range r.fields {
 		if present[i/8]>>(i%8)&1 != 0 {
-			r.here++
+			r.numPresent++
 		}
 		r.fields[i] = field{start: absent}
 	}
 }
 
-// split finds the values of a row that begins with p, and returns how many bytes it has. It begins with a bit for each
-// present column that says whether it is NULL.
+// split locates the values of the row image at the start of p and returns its size. The image starts with a NULL bitmap that has one bit per included column.
 func (r *Row) split(p []byte) (int, bool) {
-	at := (r.here + 7) / 8
+	at := (r.numPresent + 7) / 8
 	if at > len(p) {
 		return 0, false
 	}
 	nth, cols, fields := 0, r.table.Columns, r.fields[:len(r.table.Columns)]
 	for i := range cols {
-		if r.here != len(cols) && r.present[i/8]>>(i%8)&1 == 0 {
+		if r.numPresent != len(cols) && r.present[i/8]>>(i%8)&1 == 0 {
 			continue
 		}
 		isNull := p[nth/8]>>(nth%8)&1 != 0
@@ -219,7 +215,7 @@ func (r *Row) split(p []byte) (int, bool) {
 			if len(p)-at < int(c.prefix) {
 				return 0, false
 			}
-			n = int(packed.Little(p[at : at+int(c.prefix)]))
+			n = int(packed.LittleEndian(p[at : at+int(c.prefix)]))
 			at += int(c.prefix)
 		}
 		if n > len(p)-at {
@@ -232,19 +228,19 @@ func (r *Row) split(p []byte) (int, bool) {
 	return at, true
 }
 
-// Len is the number of the table's columns.
+// Len returns the number of columns in the table.
 func (r *Row) Len() int { return len(r.fields) }
 
-// Table is the one whose row it is.
+// Table returns the table that the row belongs to.
 func (r *Row) Table() *Table { return r.table }
 
-// Has says whether the row has the column: with binlog_row_image other than FULL it may lack some.
+// Has reports whether the image includes column i. Columns may be absent unless binlog_row_image is FULL.
 func (r *Row) Has(i int) bool { return r.fields[i].start != absent }
 
-// IsNull says whether the column is NULL in the row.
+// IsNull reports whether column i is NULL.
 func (r *Row) IsNull(i int) bool { return r.fields[i].start == null }
 
-// Raw returns the bytes in which the server wrote the value; nil if it is NULL or absent.
+// Raw returns the binlog encoding of column i, or nil if it is NULL or absent.
 func (r *Row) Raw(i int) []byte {
 	f := r.fields[i]
 	if f.start >= null {

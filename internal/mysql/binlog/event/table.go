@@ -13,56 +13,54 @@ type TableMap struct{ Table *Table }
 
 func (*TableMap) body() {}
 
-// Table is what the stream says about a table. As long as a table's description does not change it is mostly the same
-// *Table that comes, with what Define has added, so that callers may keep what they know of it by the pointer.
+// Table is the table metadata from a table map. While the table map is unchanged, the decoder usually returns the same *Table, including the additions of Define. Callers may therefore use the pointer as a cache key.
 type Table struct {
 	ID             uint64
 	Database, Name string
 	Columns        []Column
-	// PrimaryKey is nil if there is none, or if the server does not say (it does so with binlog_row_metadata = FULL).
+	// PrimaryKey is nil if the table has no primary key or binlog_row_metadata is not FULL.
 	PrimaryKey []KeyPart
 
-	raw     []byte // the whole description
-	variant gtid.Family
-	// unsized says that the size of a column's values is not known, so that no row can be read before Define.
+	raw    []byte // body of the table map event
+	flavor gtid.Flavor
+	// unsized is true if the value size of some column is unknown. Rows cannot be decoded until Define is called.
 	unsized bool
 }
 
 // KeyPart is a column of a key.
 type KeyPart struct {
 	Column int
-	// Prefix is how many characters of it, or bytes, are in the key; 0 means all.
+	// Prefix is the length of the indexed prefix in characters or bytes, or 0 for the whole column.
 	Prefix int
 }
 
-// Column is what is known about a column.
+// Column holds the metadata of a column.
 type Column struct {
-	// Name is "" unless the server says it (binlog_row_metadata = FULL) or Define did.
+	// Name is "" unless binlog_row_metadata is FULL or Define was called.
 	Name     string
 	Nullable bool
 	Unsigned bool
 	// Charset is the character set of strings, "binary" for byte strings, and "" if it is not known or the column has none.
 	Charset string
-	// Names are the values of an ENUM or SET, in the column's character set; nil if they are not known.
+	// Names lists the members of an ENUM or SET in the column's character set. It is nil if they are unknown.
 	Names [][]byte
-	// Invisible columns are not in SELECT *. Only MySQL says it, with the same setting as names.
+	// Invisible is true for a column that SELECT * omits. Only MySQL logs this, and only if binlog_row_metadata is FULL.
 	Invisible bool
-	// Geometry is the number that well-known binary has for the column's type (1 is POINT); 0 is any, or not known.
+	// Geometry is the WKB type code of the column (1 is POINT), or 0 if the type is generic or unknown.
 	Geometry byte
 
-	code   byte
-	op     op
-	signed bool // whether Unsigned is known
-	// width is the size of values that all have the same, in bytes; otherwise prefix is the size of the length before each.
+	code      byte
+	op        op
+	signKnown bool // whether Unsigned is known
+	// width is the size in bytes of a fixed-size value. prefix is the size of the length prefix of a variable-size value.
 	width, prefix uint8
-	// size and scale: precision and scale of a DECIMAL; scale is the number of digits of seconds, and of a float's
-	// fraction, or notFixed. Otherwise size is the most bytes of a value.
+	// For DECIMAL, size and scale are the precision and scale. For other types, size is the maximum length in bytes. For temporal and floating-point types, scale is the number of fractional digits or notFixed.
 	size, scale int
-	// digits is how long the text of a ZEROFILL number is at least; 0 of others.
+	// digits is the display width of a ZEROFILL column, and 0 otherwise.
 	digits int
 }
 
-// op says how the values of a column are written.
+// op identifies the binlog encoding of a column's values.
 type op uint8
 
 const (
@@ -79,12 +77,12 @@ const (
 	opOldTime
 	opOldDateTime
 	opOldTimestamp
-	opHiresTime // MariaDB's own formats with fractions
+	opHiresTime // MariaDB's legacy formats with fractional seconds
 	opHiresDateTime
 	opHiresTimestamp
 	opEnum
 	opSet
-	opString // all of CHAR to LONGBLOB
+	opString // all string and BLOB types
 	opFixed  // CHAR and BINARY
 	opCompressed
 	opJSON
@@ -94,7 +92,7 @@ const (
 	opINET4
 )
 
-// Protocol codes of columns' types that are not those of results.
+// Binlog column type codes, which differ from those in result sets, and related limits.
 const (
 	codeTiny           = 1
 	codeShort          = 2
@@ -126,47 +124,46 @@ const (
 	codeString         = 254
 	codeGeometry       = 255
 	notFixed           = 31
-	maxSeconds         = 6 // digits
+	maxFractionDigits  = 6 // fractional seconds precision
 	maxColumns         = 4096
-	keepTables         = 8 << 20 // bytes of descriptions that outlive a statement
+	tableCacheBytes    = 8 << 20 // table maps cached between statements
 	dummyTable         = 1<<24 - 1
 	flagStatementEnded = 1
 )
 
-// forget drops the tables' descriptions.
-func (d *Decoder) forget() {
+// clearTables drops the cached table maps.
+func (d *Decoder) clearTables() {
 	clear(d.tables)
-	d.held = 0
+	d.tableBytes = 0
 }
 
-// readTable reads the table's number (6), flags (2), its database and name (each with its length before it and a zero
-// behind), the columns' types, their parameters, which may be NULL, and since MySQL 8.0 and MariaDB 10.5 more about them.
+// readTable parses a TABLE_MAP event: table ID (6 bytes), flags (2), database and table names (length-prefixed and NUL-terminated), column types, type parameters and nullability bitmap. MySQL 8.0 and MariaDB 10.5 add optional metadata.
 func (d *Decoder) readTable(data []byte) (*TableMap, error) {
 	c := cursor{p: data}
 	id := c.num(6)
-	if d.ended && d.held > keepTables {
-		d.forget() // before the first table of a statement, since its rows come after the last one
+	if d.statementEnded && d.tableBytes > tableCacheBytes {
+		d.clearTables() // only between statements, because rows follow all table maps of a statement
 	}
-	d.ended = false
+	d.statementEnded = false
 	if t := d.tables[id]; t != nil && bytes.Equal(t.raw, data) {
 		return &TableMap{Table: t}, nil
 	}
-	if d.held += len(data); d.held > maxTables {
-		return nil, damaged("a statement with more than %d bytes of tables", maxTables)
+	if d.tableBytes += len(data); d.tableBytes > maxTableMapBytes {
+		return nil, formatErrorf("table maps of one statement exceed %d bytes", maxTableMapBytes)
 	}
 	c.u16()
-	t := &Table{ID: id, variant: d.format.Family}
-	t.Database = string(c.short())
+	t := &Table{ID: id, flavor: d.format.Flavor}
+	t.Database = string(c.shortBytes())
 	c.u8()
-	t.Name = string(c.short())
+	t.Name = string(c.shortBytes())
 	c.u8()
 	n := c.lenenc()
 	if n > maxColumns {
-		return nil, damaged("a table with %d columns", n)
+		return nil, formatErrorf("table map has too many columns (%d)", n)
 	}
-	types, params, nulls := c.take(n), cursor{p: c.text()}, c.take((n+7)/8)
+	types, params, nulls := c.take(n), cursor{p: c.lenencBytes()}, c.take((n+7)/8)
 	if c.bad {
-		return nil, damaged("the description of the table %s.%s ends too early", t.Database, t.Name)
+		return nil, formatErrorf("table map for %s.%s is truncated", t.Database, t.Name)
 	}
 	t.Columns = make([]Column, n)
 	for i := range t.Columns {
@@ -177,21 +174,21 @@ func (d *Decoder) readTable(data []byte) (*TableMap, error) {
 		}
 	}
 	if params.bad {
-		return nil, damaged("the parameters of the columns of %s.%s end too early", t.Database, t.Name)
+		return nil, formatErrorf("column type parameters of %s.%s are truncated", t.Database, t.Name)
 	}
-	if err := t.metadata(&c); err != nil {
+	if err := t.readMetadata(&c); err != nil {
 		return nil, err
 	}
 	for i := range t.Columns {
-		// MySQL has no fractions in the old formats, MariaDB has, and does not tell how many digits.
-		t.unsized = t.unsized || t.variant == gtid.MariaDB && t.Columns[i].old()
+		// Unlike MySQL, MariaDB allows fractional seconds in the legacy formats, and it does not log their precision.
+		t.unsized = t.unsized || t.flavor == gtid.MariaDB && t.Columns[i].isLegacyTemporal()
 	}
 	t.raw = bytes.Clone(data)
 	d.tables[id] = t
 	return &TableMap{Table: t}, nil
 }
 
-// read takes the parameters of the column's type, and finds out how its values are written.
+// read parses the column's type parameters and determines its encoding.
 func (c *Column) read(code byte, p *cursor) error {
 	c.code = code
 	switch code {
@@ -203,18 +200,18 @@ func (c *Column) read(code byte, p *cursor) error {
 			c.op = opDouble
 		}
 		if want := map[byte]uint8{codeFloat: 4, codeDouble: 8}[code]; c.width != want {
-			return damaged("a floating-point column of %d bytes", c.width)
+			return formatErrorf("invalid floating-point column size %d", c.width)
 		}
 	case codeDecimal:
 		c.op, c.size, c.scale = opDecimal, int(p.u8()), int(p.u8())
 		if c.size < 1 || c.size > packed.MaxDecimal || c.scale > c.size {
-			return damaged("a column of the type DECIMAL(%d,%d)", c.size, c.scale)
+			return formatErrorf("invalid column type DECIMAL(%d,%d)", c.size, c.scale)
 		}
 		c.width = uint8(packed.DecimalSize(c.size-c.scale) + packed.DecimalSize(c.scale))
 	case codeBit:
 		bits, bytes := p.u8(), p.u8()
 		if bits > 7 || bytes > 8 || bits > 0 && bytes > 7 {
-			return damaged("a column of the type BIT with %d bytes and %d bits", bytes, bits)
+			return formatErrorf("invalid BIT column of %d bytes and %d bits", bytes, bits)
 		}
 		c.op, c.width = opBit, bytes+(bits+7)/8
 	case codeYear:
@@ -227,8 +224,8 @@ func (c *Column) read(code byte, p *cursor) error {
 	case codeTime2, codeDateTime2, codeTimestamp2:
 		c.op = map[byte]op{codeTime2: opTime, codeDateTime2: opDateTime, codeTimestamp2: opTimestamp}[code]
 		c.scale = int(p.u8())
-		if c.scale > maxSeconds {
-			return damaged("a column with %d digits of seconds", c.scale)
+		if c.scale > maxFractionDigits {
+			return formatErrorf("invalid fractional seconds precision %d", c.scale)
 		}
 		c.width = map[byte]uint8{codeTime2: 3, codeDateTime2: 5, codeTimestamp2: 4}[code] + uint8(c.scale+1)/2
 	case codeVarchar, codeVarString, codeVarcharZip:
@@ -239,12 +236,12 @@ func (c *Column) read(code byte, p *cursor) error {
 	case codeBlob, codeBlobZip, codeGeometry, codeJSON, codeVector:
 		c.op, c.prefix = opString, p.u8()
 		if c.prefix < 1 || c.prefix > 4 {
-			return damaged("a column with lengths of %d bytes", c.prefix)
+			return formatErrorf("invalid column length prefix size %d", c.prefix)
 		}
 	case codeString:
 		return c.readString(p)
 	default:
-		return damaged("a column of the unknown type %d", code)
+		return formatErrorf("unknown column type %d", code)
 	}
 	switch code {
 	case codeVarcharZip, codeBlobZip:
@@ -257,7 +254,7 @@ func (c *Column) read(code byte, p *cursor) error {
 	return nil
 }
 
-// readString reads what STRING stands for: CHAR and BINARY, whose length has two bits in the byte of the type, ENUM and SET.
+// readString resolves the real type of a STRING column: CHAR, BINARY, ENUM or SET. For CHAR and BINARY, two bits of the length are stored in the type byte.
 func (c *Column) readString(p *cursor) error {
 	const lengthBits = 0x30
 	kind, size := p.u8(), int(p.u8())
@@ -273,7 +270,7 @@ func (c *Column) readString(p *cursor) error {
 			c.op = opSet
 		}
 		if size < 1 || size > 8 {
-			return damaged("an ENUM or SET of %d bytes", size)
+			return formatErrorf("invalid ENUM or SET size %d", size)
 		}
 	case codeString, codeVarString:
 		c.op, c.prefix = opFixed, 1
@@ -281,17 +278,17 @@ func (c *Column) readString(p *cursor) error {
 			c.prefix = 2
 		}
 	default:
-		return damaged("a column of the unknown string type %d", kind)
+		return formatErrorf("unknown string column type %d", kind)
 	}
 	return nil
 }
 
-// old says whether the column has one of the temporal formats of before 5.6.
-func (c *Column) old() bool {
+// isLegacyTemporal reports whether the column uses a temporal format from before MySQL 5.6.
+func (c *Column) isLegacyTemporal() bool {
 	return c.op == opOldTime || c.op == opOldDateTime || c.op == opOldTimestamp
 }
 
-// Kind says what the column's values are. A string whose character set is not known counts as text.
+// Kind returns the kind of the column's values. A string with an unknown character set is treated as text.
 func (c *Column) Kind() value.Kind {
 	switch c.op {
 	case opInt:

@@ -12,12 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendText appends the column's value as the bytes that a SELECT of the column gives on the server, in the text protocol,
-// to a session with time_zone '+00:00' and character_set_results NULL, which is the column's own character set. NULL
-// appends nothing, like a column that is absent.
+// AppendText appends column i exactly as a text protocol SELECT returns it with time_zone '+00:00' and character_set_results NULL, that is, in the column's character set. It appends nothing for a NULL or absent column.
 //
-// An error wraps ErrUndefined if the stream does not say enough about the column, and ErrFormat if the value is damaged;
-// dst is then as it was.
+// The error wraps ErrUndefined if column metadata is missing, or ErrFormat if the value is corrupt. On error dst is returned unchanged.
 func (r *Row) AppendText(dst []byte, i int) ([]byte, error) {
 	raw := r.Raw(i)
 	if raw == nil {
@@ -26,22 +23,22 @@ func (r *Row) AppendText(dst []byte, i int) ([]byte, error) {
 	c := &r.table.Columns[i]
 	switch c.op {
 	case opInt:
-		if !c.signed {
+		if !c.signKnown {
 			return dst, c.undefined(i)
 		}
 		at := len(dst)
 		if c.Unsigned {
-			dst = strconv.AppendUint(dst, packed.Little(raw), 10)
+			dst = strconv.AppendUint(dst, packed.LittleEndian(raw), 10)
 		} else {
 			dst = strconv.AppendInt(dst, c.int(raw), 10)
 		}
-		return c.fill(dst, at), nil
+		return c.zeroFill(dst, at), nil
 	case opDecimal:
 		at := len(dst)
-		return c.fill(packed.AppendDecimal(dst, raw, c.size, c.scale), at), nil
+		return c.zeroFill(packed.AppendDecimal(dst, raw, c.size, c.scale), at), nil
 	case opFloat, opDouble:
 		at := len(dst)
-		return c.fill(c.appendFloat(dst, raw), at), nil
+		return c.zeroFill(c.appendFloat(dst, raw), at), nil
 	case opYear:
 		return packed.AppendYear(dst, raw), nil
 	case opEnum, opSet:
@@ -58,7 +55,7 @@ func (r *Row) AppendText(dst []byte, i int) ([]byte, error) {
 	case opJSON:
 		out, ok := packed.AppendJSON(dst, raw)
 		if !ok {
-			return dst, damaged("a JSON value of %d bytes", len(raw))
+			return dst, formatErrorf("malformed JSON value of %d bytes", len(raw))
 		}
 		return out, nil
 	case opUUID, opINET6, opINET4:
@@ -76,11 +73,11 @@ func (c *Column) undefined(i int) error {
 
 func (c *Column) int(raw []byte) int64 {
 	shift := 64 - 8*len(raw)
-	return int64(packed.Little(raw)<<shift) >> shift
+	return int64(packed.LittleEndian(raw)<<shift) >> shift
 }
 
-// fill puts the zeros of a ZEROFILL column before the number that begins at at.
-func (c *Column) fill(dst []byte, at int) []byte {
+// zeroFill left-pads the number in dst[at:] with zeros to the column's ZEROFILL width.
+func (c *Column) zeroFill(dst []byte, at int) []byte {
 	missing := c.digits - (len(dst) - at)
 	if missing <= 0 {
 		return dst
@@ -103,9 +100,9 @@ func pad(dst []byte, n int) []byte {
 
 func (c *Column) appendFloat(dst, raw []byte) []byte {
 	if c.op == opDouble {
-		return value.AppendDouble(dst, math.Float64frombits(packed.Little(raw)), c.scale)
+		return value.AppendDouble(dst, math.Float64frombits(packed.LittleEndian(raw)), c.scale)
 	}
-	return value.AppendFloat(dst, math.Float32frombits(uint32(packed.Little(raw))), c.scale)
+	return value.AppendFloat(dst, math.Float32frombits(uint32(packed.LittleEndian(raw))), c.scale)
 }
 
 func (c *Column) appendTime(dst, raw []byte) []byte {
@@ -132,16 +129,15 @@ func (c *Column) appendTime(dst, raw []byte) []byte {
 	return packed.AppendOldTimestamp(dst, raw)
 }
 
-// appendNames appends the names of an ENUM's or SET's value. The ENUM's value 0 is what the servers make of a wrong one,
-// and has no name.
+// appendNames appends the member names of an ENUM or SET value. ENUM value 0, which the server stores for invalid input, has no name.
 func (c *Column) appendNames(dst, raw []byte, i int) ([]byte, error) {
 	if c.Names == nil {
 		return dst, c.undefined(i)
 	}
-	n := packed.Little(raw)
+	n := packed.LittleEndian(raw)
 	if c.op == opEnum {
 		if n > uint64(len(c.Names)) {
-			return dst, damaged("the value %d of an ENUM of %d", n, len(c.Names))
+			return dst, formatErrorf("value %d is out of range for an ENUM with %d members", n, len(c.Names))
 		}
 		if n > 0 {
 			dst = append(dst, c.Names[n-1]...)
@@ -149,7 +145,7 @@ func (c *Column) appendNames(dst, raw []byte, i int) ([]byte, error) {
 		return dst, nil
 	}
 	if n>>len(c.Names) != 0 {
-		return dst, damaged("the value %#x of a SET of %d", n, len(c.Names))
+		return dst, formatErrorf("value %#x is out of range for a SET with %d members", n, len(c.Names))
 	}
 	comma := false
 	for j, name := range c.Names {
@@ -177,11 +173,11 @@ func (c *Column) appendComma(dst []byte) []byte {
 	return append(dst, ',')
 }
 
-// appendAddress appends MariaDB's UUID, INET6 and INET4. The stream has them without the zeros at their end.
+// appendAddress appends a MariaDB UUID, INET6 or INET4 value. The binlog omits their trailing zero bytes.
 func (c *Column) appendAddress(dst, raw []byte) ([]byte, error) {
 	var mem [16]byte
 	if len(raw) > c.size || c.size > len(mem) {
-		return dst, damaged("an address of %d bytes", len(raw))
+		return dst, formatErrorf("invalid UUID or address length %d", len(raw))
 	}
 	copy(mem[:], raw)
 	switch c.op {
@@ -200,8 +196,7 @@ func (c *Column) appendAddress(dst, raw []byte) ([]byte, error) {
 	return append(dst, text[:]...), nil
 }
 
-// appendINET6 prints an address as MariaDB does: the longest row of zeros is "::", also if it is a single group, and what
-// can be an address of version 4 behind such a row is one.
+// appendINET6 formats an address as MariaDB does. The longest run of zero groups becomes "::", even if it is a single group. IPv4-compatible and IPv4-mapped addresses end in dotted notation.
 func appendINET6(dst []byte, mem [16]byte) []byte {
 	var groups [8]uint16
 	for i := range groups {
@@ -237,9 +232,7 @@ func appendINET6(dst []byte, mem [16]byte) []byte {
 	return dst
 }
 
-// decompress appends the value of a COMPRESSED column: a byte 0 and the value, or a byte with the highest bit set, 8 for a
-// format without zlib's head, and in how many bytes the length stands, the length, big-endian, and what deflate made.
-// (MariaDB's sql/field_comp.cc describes it.)
+// decompress appends the value of a MariaDB COMPRESSED column. A zero header byte is followed by the uncompressed value. Otherwise the header has bit 0x80 set, bit 0x08 for deflate without a zlib wrapper, and the size of the length field in its low bits. The big-endian length and the compressed data follow. See MariaDB's sql/field_comp.cc.
 func (r *Row) decompress(dst, raw []byte) ([]byte, error) {
 	if len(raw) == 0 {
 		return dst, nil
@@ -249,9 +242,9 @@ func (r *Row) decompress(dst, raw []byte) ([]byte, error) {
 	if kind == 0 {
 		return append(dst, c.rest()...), nil
 	}
-	n := packed.Big(c.take(uint64(kind & 7)))
+	n := packed.BigEndian(c.take(uint64(kind & 7)))
 	if c.bad || kind&0xf0 != 0x80 {
-		return dst, damaged("the head %#x of a compressed value is unknown", kind)
+		return dst, formatErrorf("unknown header %#x in a compressed value", kind)
 	}
 	return r.zip.inflate(dst, c.rest(), n, kind&8 != 0)
 }

@@ -1,7 +1,6 @@
-// Package evidencetest makes worlds for tests: a healthy shard as agents of this release would report it, and what happens to it.
+// Package evidencetest builds shard snapshots for tests. It provides a healthy shard, as agents of this release would report it, and faults to inject.
 //
-// It models what is seen of servers, not servers: nothing here replicates or runs. Each change makes the observations that a
-// real fault makes, as far as experiments with both families have shown them.
+// It models observations only and does not simulate servers or replication. Each fault produces the observations that the real fault produced in experiments with both flavors.
 package evidencetest
 
 import (
@@ -18,24 +17,24 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// The tablets of a Shard: a primary, a replica in its cell and one in another, and a rdonly.
+// The tablets of a Shard: the primary, a replica in the same cell, a replica in another cell, and an rdonly tablet.
 const (
 	Primary, Near, Far, Reader = "a-1", "a-2", "b-3", "b-4"
-	// Term is the reign.
+	// Term is the current primary term.
 	Term = 7
 )
 
-// Aliases are all of them in order.
+// Aliases returns all tablet aliases in order.
 func Aliases() []string { return []string{Primary, Near, Far, Reader} }
 
-// Shard is an observer's input that tests may change before they Build it.
+// Shard is an observer's input, which tests may modify before calling Build.
 type Shard struct {
 	evidence.Input
 	Now    time.Time
 	Flavor string
 }
 
-// New is a healthy shard of a family, "mysql" or "mariadb", seen at a fixed time by the control node c1.
+// New returns a healthy shard of the given flavor ("mysql" or "mariadb"), as observed by control node c1 at a fixed time.
 func New(flavor string) *Shard {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	s := &Shard{Now: now, Flavor: flavor, Input: evidence.Input{
@@ -65,7 +64,7 @@ func (s *Shard) add(alias string, id uint32) {
 	}
 	s.Tablets = append(s.Tablets, rec)
 	s.Reports[alias] = evidence.Observation{Record: rec, Status: s.status(alias, id, typ), ReceivedAt: s.Now}
-	s.Servers[alias] = fact.Known(evidence.Contact{Standing: evidence.Answers, Since: s.Now}, s.Now, s.Observer)
+	s.Servers[alias] = fact.Known(evidence.Contact{Reachability: evidence.Reachable, Since: s.Now}, s.Now, s.Observer)
 }
 
 func (s *Shard) version() string {
@@ -75,18 +74,18 @@ func (s *Shard) version() string {
 	return "9.7.4"
 }
 
-// UUID is the server uuid of a tablet by its number.
+// UUID returns the server UUID of the tablet with the given ID.
 func UUID(id uint32) string { return fmt.Sprintf("00000000-0000-0000-0000-%012d", id) }
 
-// GTIDs is a position in the shard's family: n transactions of the primary, and extra ones of the server with an id.
-func (s *Shard) GTIDs(n int, id uint32, extra int) string {
+// GTIDs returns a position in the shard's flavor. It has n transactions from the primary and the given number of errant transactions from server id.
+func (s *Shard) GTIDs(n int, id uint32, errant int) string {
 	switch {
-	case s.Flavor == "mariadb" && extra > 0:
-		return fmt.Sprintf("0-%d-%d", id, n+extra)
+	case s.Flavor == "mariadb" && errant > 0:
+		return fmt.Sprintf("0-%d-%d", id, n+errant)
 	case s.Flavor == "mariadb":
 		return fmt.Sprintf("0-1-%d", n)
-	case extra > 0:
-		return fmt.Sprintf("%s:1-%d,%s:1-%d", UUID(1), n, UUID(id), extra)
+	case errant > 0:
+		return fmt.Sprintf("%s:1-%d,%s:1-%d", UUID(1), n, UUID(id), errant)
 	}
 	return fmt.Sprintf("%s:1-%d", UUID(1), n)
 }
@@ -138,10 +137,10 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 	return st
 }
 
-// Build is what the observer knows.
-func (s *Shard) Build() *evidence.World { return evidence.Build(s.Input, s.Now) }
+// Build returns the current snapshot.
+func (s *Shard) Build() *evidence.Snapshot { return evidence.Build(s.Input, s.Now) }
 
-// Clone is a copy that may be changed by itself.
+// Clone returns a deep copy.
 func (s *Shard) Clone() *Shard {
 	c := *s
 	c.Keyspace, c.Shard = proto.CloneOf(s.Keyspace), proto.CloneOf(s.Shard)
@@ -156,17 +155,17 @@ func (s *Shard) Clone() *Shard {
 	return &c
 }
 
-// Status is the report of a tablet's agent, to be changed.
+// Status returns a tablet's status report, which the caller may modify.
 func (s *Shard) Status(alias string) *tabletv1.FullStatus { return s.Reports[alias].Status }
 
-// Record is a tablet's record, to be changed.
+// Record returns a tablet's record, which the caller may modify.
 func (s *Shard) Record(alias string) *topov1.Tablet { return s.Reports[alias].Record }
 
-// Tick lets time pass: what is heard is heard again, who is tried is tried again with the same outcome.
+// Tick advances time by d and repeats all reports and probes with the same results.
 func (s *Shard) Tick(d time.Duration) {
 	s.Now = s.Now.Add(d)
 	s.RecordsAt = s.Now
-	s.Lease = again(s.Lease, s.Now)
+	s.Lease = refreshed(s.Lease, s.Now)
 	for alias, o := range s.Reports {
 		o.TriedAt = s.Now
 		if o.Unreachable == "" && o.Status != nil {
@@ -177,12 +176,12 @@ func (s *Shard) Tick(d time.Duration) {
 			}
 		}
 		s.Reports[alias] = o
-		s.Servers[alias] = again(s.Servers[alias], s.Now)
+		s.Servers[alias] = refreshed(s.Servers[alias], s.Now)
 	}
 }
 
-// again is the same fact at a later time.
-func again[T any](f fact.Fact[T], at time.Time) fact.Fact[T] {
+// refreshed returns f with a new timestamp.
+func refreshed[T any](f fact.Fact[T], at time.Time) fact.Fact[T] {
 	if v, known := f.Get(); known {
 		return fact.Known(v, at, f.Source())
 	}

@@ -12,21 +12,21 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// refusedText is what receivers of both families say of a source that nobody listens at.
+// refusedText is the receiver error of both flavors when the source refuses the connection.
 const refusedText = "error connecting to source 'r@10.0.0.1:3306': Can't connect to server (111)"
 
-// Losses are how a receiver sees the loss of its source.
-type Losses int
+// LossKind is how the loss of the source appears in a receiver's status.
+type LossKind int
 
-// The ways to lose a source.
+// Kinds of source loss.
 const (
-	LostRefused Losses = iota // its host answers that nobody listens
-	LostSilent                // the server has noticed that nothing comes
-	LostQuiet                 // the server still calls its receiver running, and nothing comes
+	LostRefused LossKind = iota // the host refuses connections
+	LostSilent                  // the receiver timed out and is reconnecting
+	LostQuiet                   // the receiver is still running but gets no data
 )
 
-// Lose makes replicas lose the primary.
-func (s *Shard) Lose(how Losses, aliases ...string) {
+// Disconnect makes the given replicas lose their connection to the primary.
+func (s *Shard) Disconnect(how LossKind, aliases ...string) {
 	for _, alias := range aliases {
 		r := s.Status(alias).Replication
 		if r == nil {
@@ -47,7 +47,7 @@ func (s *Shard) Lose(how Losses, aliases ...string) {
 	}
 }
 
-// peer is what the agent of observer reports of another tablet; nil if nothing.
+// peer returns the observer's report about the tablet alias, or nil.
 func (s *Shard) peer(observer, alias string) *tabletv1.Peer {
 	for _, p := range s.Status(observer).GetPeers().GetList() {
 		if p.GetAlias() == alias {
@@ -57,8 +57,8 @@ func (s *Shard) peer(observer, alias string) *tabletv1.Peer {
 	return nil
 }
 
-// unheard makes a tablet's agent one that the other agents do not reach.
-func (s *Shard) unheard(alias string, contact tabletv1.Contact) {
+// setPeerContact sets the reachability that all other agents report for a tablet's agent.
+func (s *Shard) setPeerContact(alias string, contact tabletv1.Contact) {
 	for _, observer := range Aliases() {
 		if p := s.peer(observer, alias); p != nil {
 			p.Agent = &contact
@@ -66,8 +66,8 @@ func (s *Shard) unheard(alias string, contact tabletv1.Contact) {
 	}
 }
 
-// Regain makes replicas get the primary's transactions.
-func (s *Shard) Regain(aliases ...string) {
+// Reconnect restores the given replicas' connections to the primary.
+func (s *Shard) Reconnect(aliases ...string) {
 	for _, alias := range aliases {
 		r := s.Status(alias).Replication
 		r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Yes"), proto.Uint32(0), proto.String("")
@@ -78,8 +78,8 @@ func (s *Shard) Regain(aliases ...string) {
 	}
 }
 
-// Strand leaves replicas with the source and the reign that they had before the present one.
-func (s *Shard) Strand(aliases ...string) {
+// LeaveInPreviousTerm resets the given replicas to the previous term and its replication source.
+func (s *Shard) LeaveInPreviousTerm(aliases ...string) {
 	for _, alias := range aliases {
 		if st := s.Status(alias); st.Replication != nil {
 			st.ReignTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1), proto.String("No")
@@ -87,10 +87,10 @@ func (s *Shard) Strand(aliases ...string) {
 	}
 }
 
-// Followers are all but the primary.
-func Followers() []string { return Aliases()[1:] }
+// Replicas returns the aliases of all tablets except the primary.
+func Replicas() []string { return Aliases()[1:] }
 
-// KillServer kills a tablet's server; its agent sees that it does not run.
+// KillServer kills a tablet's server. Its agent reports that the server is not running.
 func (s *Shard) KillServer(alias string) {
 	st := s.Status(alias)
 	lease := st.Lease
@@ -101,23 +101,23 @@ func (s *Shard) KillServer(alias string) {
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm, st.Lease = nil, nil, nil, nil, nil, lease
 	s.Servers[alias] = s.contact(evidence.Refused)
 	if alias == Primary {
-		s.Lose(LostRefused, Followers()...)
+		s.Disconnect(LostRefused, Replicas()...)
 	}
 }
 
-func (s *Shard) contact(standing evidence.Standing) fact.Fact[evidence.Contact] {
-	return fact.Known(evidence.Contact{Standing: standing, Since: s.Now}, s.Now, s.Observer)
+func (s *Shard) contact(reachability evidence.Reachability) fact.Fact[evidence.Contact] {
+	return fact.Known(evidence.Contact{Reachability: reachability, Since: s.Now}, s.Now, s.Observer)
 }
 
-// KillAgent kills an agent; the host says that nobody listens.
+// KillAgent kills a tablet's agent. The host refuses connections to it.
 func (s *Shard) KillAgent(alias string) {
 	o := s.Reports[alias]
 	o.Unreachable, o.Refused, o.Since, o.TriedAt = "connection refused", true, s.Now, s.Now
 	s.Reports[alias] = o
-	s.unheard(alias, tabletv1.Contact_CONTACT_REFUSED)
+	s.setPeerContact(alias, tabletv1.Contact_CONTACT_REFUSED)
 }
 
-// Silence makes agent and server of a tablet unreachable for this observer, without a word.
+// Silence makes this observer's connections to a tablet's agent and server time out.
 func (s *Shard) Silence(alias string) {
 	o := s.Reports[alias]
 	o.Unreachable, o.Refused, o.Since, o.TriedAt = "nothing came for 1.5s", false, s.Now.Add(-2*time.Second), s.Now
@@ -125,34 +125,34 @@ func (s *Shard) Silence(alias string) {
 	s.Servers[alias] = s.contact(evidence.Silent)
 }
 
-// KillProcesses kills server and agent of a tablet; its host lives.
+// KillProcesses kills a tablet's server and agent. The host stays up.
 func (s *Shard) KillProcesses(alias string) {
 	s.KillServer(alias)
 	s.KillAgent(alias)
 }
 
-// KillHost makes a tablet's host vanish; the lease goes on until ExpireLease.
+// KillHost makes a tablet's host unreachable from all observers. The lease remains held until ExpireLease.
 func (s *Shard) KillHost(alias string) {
 	s.Silence(alias)
-	s.unheard(alias, tabletv1.Contact_CONTACT_SILENT)
+	s.setPeerContact(alias, tabletv1.Contact_CONTACT_SILENT)
 	if alias == Primary {
-		s.Lose(LostSilent, Followers()...)
+		s.Disconnect(LostSilent, Replicas()...)
 	}
 }
 
-// ExpireLease lets the lease of the reign end.
+// ExpireLease expires the primary lease.
 func (s *Shard) ExpireLease() { s.Lease = fact.Known(evidence.Lease{Term: Term}, s.Now, "topology") }
 
 // Overload makes a tablet's server too slow to answer its agent; replicas still get its transactions.
 func (s *Shard) Overload(alias string) {
 	st := s.Status(alias)
-	s.blind(st)
+	s.clearQueriedFields(st)
 	st.Server.Responding = proto.Bool(false)
 	st.Server.ProbeDuration, st.Server.CommitBlockedFor = durationpb.New(2*time.Second), durationpb.New(8*time.Second)
 }
 
-// blind removes what an agent can't know while its server does not answer.
-func (s *Shard) blind(st *tabletv1.FullStatus) {
+// clearQueriedFields clears the status fields that an agent cannot obtain while its server does not respond.
+func (s *Shard) clearQueriedFields(st *tabletv1.FullStatus) {
 	st.Server = &tabletv1.ServerStatus{
 		Running: st.Server.Running, Pid: st.Server.Pid, Starting: st.Server.Starting, DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
@@ -160,8 +160,8 @@ func (s *Shard) blind(st *tabletv1.FullStatus) {
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm = nil, nil, nil, nil, nil
 }
 
-// Older makes a tablet's agent one of the release before: it does not send what this release added.
-func (s *Shard) Older(alias string) {
+// DowngradeAgent simulates an agent of the previous release by clearing the fields that this release added.
+func (s *Shard) DowngradeAgent(alias string) {
 	st := s.Status(alias)
 	st.AgentVersion = proto.String("0.1.0")
 	st.Host, st.Lease, st.Peers = nil, nil, nil

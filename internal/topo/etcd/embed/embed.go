@@ -1,7 +1,6 @@
-// Package embed runs one etcd node inside this process, for local clusters and small set-ups.
+// Package embed runs a single-node etcd inside the process, for local clusters and small deployments. Writes are synced to disk, as in etcd's default configuration.
 //
-// It makes no cluster of several nodes: who needs one runs etcd itself and points Pelorus at it. Writes are durable
-// (synced) as etcd's own default has it.
+// For a multi-node cluster, run etcd separately and point Pelorus at it.
 package embed
 
 import (
@@ -24,9 +23,9 @@ import (
 )
 
 const (
-	// readyTimeout bounds the start: a node alone elects itself within about a second, and replays its log.
+	// readyTimeout limits startup. A single node elects itself within about a second and then replays its WAL.
 	readyTimeout = 60 * time.Second
-	// quotaBytes is the space for records: 30,000 tablets of 300 bytes are 9 MB; the rest is history until compaction.
+	// quotaBytes is the backend quota. 30,000 tablet records of 300 bytes need 9 MB, and the rest holds history until compaction.
 	quotaBytes = 2 << 30
 )
 
@@ -36,17 +35,17 @@ type Config struct {
 	DataDir string `json:"data_dir" yaml:"data_dir"`
 	// Host is the address to listen on; 127.0.0.1 unless set.
 	Host string `json:"host" yaml:"host"`
-	// ClientPort serves etcd's API (and /health and /metrics), PeerPort its own protocol.
+	// ClientPort serves the etcd API, /health and /metrics. PeerPort serves the peer protocol.
 	ClientPort int `json:"client_port" yaml:"client_port"`
 	PeerPort   int `json:"peer_port" yaml:"peer_port"`
 }
 
-// DefaultConfig returns the ports of a local cluster.
+// DefaultConfig returns the configuration for a local cluster.
 func DefaultConfig() Config {
 	return Config{DataDir: "./pelorus-data/topo", Host: "127.0.0.1", ClientPort: 15379, PeerPort: 15380}
 }
 
-// Validate says what is wrong with the configuration.
+// Validate returns an error if the configuration is invalid.
 func (c Config) Validate() error {
 	if c.DataDir == "" {
 		return fmt.Errorf("topo: no data directory given: %w", topo.ErrInvalid)
@@ -56,7 +55,7 @@ func (c Config) Validate() error {
 	}
 	for name, port := range map[string]int{"client": c.ClientPort, "peer": c.PeerPort} {
 		if port < 1 || port > 65535 {
-			return fmt.Errorf("topo: %s port %d is not 1 to 65535: %w", name, port, topo.ErrInvalid)
+			return fmt.Errorf("topo: %s port %d must be between 1 and 65535: %w", name, port, topo.ErrInvalid)
 		}
 	}
 	if c.ClientPort == c.PeerPort {
@@ -65,7 +64,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Endpoint is the URL at which clients find the node.
+// Endpoint returns the node's client URL.
 func (c Config) Endpoint() string { return c.url(c.ClientPort) }
 
 func (c Config) url(port int) string {
@@ -84,7 +83,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	case <-ctx.Done():
 		return nil
 	case err := <-node.Err():
-		return fmt.Errorf("topo: etcd ended: %w", err)
+		return fmt.Errorf("topo: etcd stopped: %w", err)
 	}
 }
 
@@ -94,8 +93,7 @@ type Node struct {
 	servers *servers
 }
 
-// servers are the gRPC servers that etcd made, kept in order to cut watches when the node stops: etcd would wait for each
-// watcher to leave, up to its request timeout.
+// servers tracks etcd's gRPC servers so that Stop can terminate open watches. Otherwise etcd would wait for watchers to disconnect, up to its request timeout.
 type servers struct {
 	mu   sync.Mutex
 	grpc []*grpc.Server
@@ -115,13 +113,13 @@ func (s *servers) stop() {
 	}
 }
 
-// Start starts the node and returns when it serves.
+// Start starts the node and waits until it is ready.
 func Start(ctx context.Context, cfg Config, log *slog.Logger) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
-		return nil, fmt.Errorf("topo: make the data directory: %w", err)
+		return nil, fmt.Errorf("topo: create the data directory: %w", err)
 	}
 	ec, err := cfg.etcd(log)
 	if err != nil {
@@ -141,7 +139,7 @@ func Start(ctx context.Context, cfg Config, log *slog.Logger) (*Node, error) {
 		return node, nil
 	case err = <-e.Err():
 	case <-e.Server.StopNotify():
-		err = errors.New("it stopped by itself")
+		err = errors.New("etcd stopped unexpectedly")
 	case <-ready.Done():
 		err = ready.Err()
 	}
@@ -149,16 +147,16 @@ func Start(ctx context.Context, cfg Config, log *slog.Logger) (*Node, error) {
 	return nil, fmt.Errorf("topo: etcd on %s did not become ready: %w", cfg.Endpoint(), err)
 }
 
-// Err sends the error that ends the node.
+// Err returns a channel that delivers the node's fatal error.
 func (n *Node) Err() <-chan error { return n.etcd.Err() }
 
-// Stop ends the node and returns when it has. Clients are cut off: a write in flight may have happened or not.
+// Stop shuts down the node and waits for it to finish. Clients are disconnected, so the outcome of in-flight writes is unknown.
 func (n *Node) Stop() {
 	n.servers.stop()
 	n.etcd.Close()
 }
 
-// etcd makes etcd's own configuration.
+// etcd builds the etcd server configuration.
 func (c Config) etcd(log *slog.Logger) (*embed.Config, error) {
 	client, err := url.Parse(c.url(c.ClientPort))
 	if err != nil {
@@ -176,9 +174,9 @@ func (c Config) etcd(log *slog.Logger) (*embed.Config, error) {
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(etcdstore.ZapLogger(log, slog.LevelWarn))
 	ec.QuotaBackendBytes = quotaBytes
-	// An hour of history is enough for any watcher that lost its connection; others list anew.
+	// An hour of history is enough for a watcher to reconnect. After a longer gap it relists.
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = "periodic", "1h"
-	// A node alone has nobody to wait for.
+	// A single node has no peers to wait for.
 	ec.TickMs, ec.ElectionMs = 10, 100
 	ec.InitialElectionTickAdvance = true
 	return ec, nil

@@ -2,28 +2,25 @@ package packed
 
 import "encoding/binary"
 
-// A DECIMAL is written as digits before and behind the point, nine of them in four bytes, big-endian, and fewer in as many
-// bytes as they need: first before the point, last behind it. The highest bit is set for numbers that are not negative; all
-// bits of negative ones are turned over. (MySQL's decimal2bin.)
+// A DECIMAL stores its integer and fractional parts separately, as big-endian 4-byte words of nine digits each. Remaining digits use as few bytes as possible. They come first in the integer part and last in the fractional part. The top bit is set for non-negative numbers, and all bits are inverted for negative numbers. See MySQL's decimal2bin.
 
-// MaxDecimal is the most digits that a DECIMAL has.
+// MaxDecimal is the maximum precision of a DECIMAL.
 const MaxDecimal = 65
 
 const digitsPerWord = 9
 
-// decimalBytes is how many bytes so many digits need.
+// decimalBytes maps the number of digits in a partial word to its size in bytes.
 const decimalBytes = "\x00\x01\x01\x02\x02\x03\x03\x04\x04"
 
-// DecimalSize is how many bytes so many digits on one side of the point have.
+// DecimalSize returns the encoded size of an integer or fractional part with the given number of digits.
 func DecimalSize(digits int) int {
 	return digits/digitsPerWord*4 + int(decimalBytes[digits%digitsPerWord])
 }
 
-// AppendDecimal appends a number without leading zeros and with all digits behind the point. raw has the DecimalSize of
-// both sides, precision is at most MaxDecimal.
+// AppendDecimal appends a DECIMAL without leading zeros and with all fractional digits. len(raw) must be the sum of DecimalSize for both parts, and precision must not exceed MaxDecimal.
 func AppendDecimal(dst, raw []byte, precision, scale int) []byte {
-	var mem [MaxDecimal]byte // precision is at most that, and the bytes are fewer
-	b := mem[:copy(mem[:], raw)]
+	var buf [MaxDecimal]byte // large enough for any valid precision
+	b := buf[:copy(buf[:], raw)]
 	if b[0]&0x80 == 0 {
 		for i := range b {
 			b[i] = ^b[i]
@@ -51,7 +48,7 @@ func AppendDecimal(dst, raw []byte, precision, scale int) []byte {
 	return dst
 }
 
-// appendWord appends so many digits from the front of b; the leading ones of a number have no zeros before them.
+// appendWord decodes a word with the given number of digits from the front of b. A leading word is not zero-padded.
 func appendWord(dst, b []byte, digits int, leading bool) (text, rest []byte) {
 	size := int(decimalBytes[digits%digitsPerWord])
 	n := 0
@@ -59,7 +56,7 @@ func appendWord(dst, b []byte, digits int, leading bool) (text, rest []byte) {
 		size = 4
 		n = int(binary.BigEndian.Uint32(b))
 	} else {
-		n = int(Big(b[:size]))
+		n = int(BigEndian(b[:size]))
 	}
 	if leading {
 		digits = 0

@@ -8,10 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// MySQL writes a JSON value as a byte with its type and the value. Objects and arrays begin with the number of their
-// members and their size in bytes; then come, for objects, the place and length of each key, then for each member its type
-// and its place, or the value itself if it is small; then keys and values. Places count from the object's begin. In the
-// small form these numbers have 2 bytes, in the large one 4. (MySQL's sql/json_binary.h describes it.)
+// MySQL's binary JSON consists of a type byte and a value. Objects and arrays start with their member count and size in bytes. Objects then list the offset and length of each key. Each member has an entry with its type and either its offset or a small inlined value. The keys and values follow. Offsets are relative to the start of the container. Counts, sizes and offsets take 2 bytes in the small format and 4 in the large one. See MySQL's sql/json_binary.h.
 
 // Types of JSON values.
 const (
@@ -31,7 +28,7 @@ const (
 	jsonOpaque      = 15
 )
 
-// Codes of columns' types that values without a JSON type have.
+// Column type codes used by opaque values.
 const (
 	codeTimestamp  = 7
 	codeDate       = 10
@@ -45,25 +42,24 @@ const (
 	codeBlob       = 252
 )
 
-// notFixed is a number of decimals that means: as many as the value needs.
+// notFixed is the scale that requests as many decimals as the value needs.
 const notFixed = 31
 
-// maxDepth is more than MySQL allows (100).
+// maxDepth limits nesting. MySQL itself allows only 100 levels.
 const maxDepth = 128
 
 // jsonWriter writes a value as JSON or as SQL.
 type jsonWriter struct {
 	dst []byte
-	// left is how many bytes may still be visited: the value has each once, but damaged places may lead to the same ones
-	// again and again.
-	left  int
-	depth int
-	bad   bool
-	// typed says that there are values that JSON text can't tell from others: dates, decimals, bytes, small unsigned numbers.
+	// budget is the number of bytes that may still be visited. Valid input visits each byte once, but corrupt offsets could reference the same bytes repeatedly.
+	budget int
+	depth  int
+	bad    bool
+	// typed is true if some value would lose its type in JSON text: a date, decimal, binary string or small unsigned integer.
 	typed bool
 }
 
-// AppendJSON appends the text that the server prints; ok is false if the value is damaged.
+// AppendJSON appends binary JSON as the text that the server prints. ok is false if the value is corrupt.
 func AppendJSON(dst, raw []byte) (out []byte, ok bool) {
 	w := writeJSON(dst, raw)
 	if w.bad {
@@ -73,17 +69,16 @@ func AppendJSON(dst, raw []byte) (out []byte, ok bool) {
 }
 
 func writeJSON(dst, raw []byte) *jsonWriter {
-	w := &jsonWriter{dst: dst, left: len(raw)}
+	w := &jsonWriter{dst: dst, budget: len(raw)}
 	if len(raw) == 0 {
-		w.dst = append(dst, "null"...) // what an ALTER TABLE leaves in a NOT NULL column
+		w.dst = append(dst, "null"...) // left by ALTER TABLE in a NOT NULL column
 		return w
 	}
 	w.value(raw[0], raw[1:])
 	return w
 }
 
-// AppendJSONLiteral appends the text as a literal if it means the same value. Otherwise it appends an expression that does,
-// in a comment that MariaDB does not read, and the text for MariaDB; ok is false if the value is damaged.
+// AppendJSONLiteral appends binary JSON as a string literal if that preserves all types. Otherwise it appends two executable comments: a type-preserving expression for MySQL and the text for MariaDB. ok is false if the value is corrupt.
 func AppendJSONLiteral(dst, raw []byte) (out []byte, ok bool) {
 	text := writeJSON(nil, raw)
 	if text.bad {
@@ -92,7 +87,7 @@ func AppendJSONLiteral(dst, raw []byte) (out []byte, ok bool) {
 	if !text.typed {
 		return AppendQuoted(dst, text.dst, "utf8mb4"), true
 	}
-	w := jsonSQL{jsonWriter{dst: append(dst, "/*!50700 JSON_EXTRACT(JSON_ARRAY("...), left: len(raw)}}
+	w := jsonSQL{jsonWriter{dst: append(dst, "/*!50700 JSON_EXTRACT(JSON_ARRAY("...), budget: len(raw)}}
 	w.value(raw[0], raw[1:])
 	if w.bad {
 		return dst, false
@@ -101,7 +96,7 @@ func AppendJSONLiteral(dst, raw []byte) (out []byte, ok bool) {
 	return append(appendInComment(out, text.dst, "utf8mb4"), "*/"...), true
 }
 
-// member is a value within another.
+// member is an object member or array element.
 type member struct {
 	key  []byte
 	kind byte
@@ -110,38 +105,38 @@ type member struct {
 
 // walk calls visit for each member of an object or array.
 func (w *jsonWriter) walk(kind byte, p []byte, visit func(i int, m member)) {
-	wide := 2
+	offsetSize := 2
 	if kind == jsonLargeObject || kind == jsonLargeArray {
-		wide = 4
+		offsetSize = 4
 	}
-	keySize := 0 // of a key's place and length
+	keySize := 0 // size of a key entry (offset and length)
 	if kind == jsonSmallObject || kind == jsonLargeObject {
-		keySize = wide + 2
+		keySize = offsetSize + 2
 	}
 	w.depth++
-	if len(p) < 2*wide || w.depth > maxDepth {
+	if len(p) < 2*offsetSize || w.depth > maxDepth {
 		w.bad = true
 		return
 	}
-	n, size := int(Little(p[:wide])), int(Little(p[wide:2*wide]))
-	if size > len(p) || 2*wide+n*(keySize+1+wide) > size {
+	n, size := int(LittleEndian(p[:offsetSize])), int(LittleEndian(p[offsetSize:2*offsetSize]))
+	if size > len(p) || 2*offsetSize+n*(keySize+1+offsetSize) > size {
 		w.bad = true
 		return
 	}
 	p = p[:size]
-	keys := p[2*wide:]
+	keys := p[2*offsetSize:]
 	values := keys[n*keySize:]
 	for i := 0; i < n && !w.bad; i++ {
 		m := member{}
 		if keySize > 0 {
-			at := Little(keys[i*keySize:][:wide])
-			m.key = w.slice(p, at, at+Little(keys[i*keySize+wide:][:2]))
+			at := LittleEndian(keys[i*keySize:][:offsetSize])
+			m.key = w.slice(p, at, at+LittleEndian(keys[i*keySize+offsetSize:][:2]))
 		}
-		entry := values[i*(1+wide):][:1+wide]
-		if m.kind = entry[0]; inline(m.kind, wide) {
+		entry := values[i*(1+offsetSize):][:1+offsetSize]
+		if m.kind = entry[0]; inline(m.kind, offsetSize) {
 			m.data = entry[1:]
 		} else {
-			m.data = w.slice(p, Little(entry[1:]), uint64(size))
+			m.data = w.slice(p, LittleEndian(entry[1:]), uint64(size))
 		}
 		if w.spend(len(entry)); !w.bad {
 			visit(i, m)
@@ -150,7 +145,7 @@ func (w *jsonWriter) walk(kind byte, p []byte, visit func(i int, m member)) {
 	w.depth--
 }
 
-// slice returns p[from:to], if there is that.
+// slice returns p[from:to], or sets w.bad if the range is invalid.
 func (w *jsonWriter) slice(p []byte, from, to uint64) []byte {
 	if from > to || to > uint64(len(p)) {
 		w.bad = true
@@ -160,18 +155,18 @@ func (w *jsonWriter) slice(p []byte, from, to uint64) []byte {
 }
 
 func (w *jsonWriter) spend(n int) {
-	if w.left -= n; w.left < 0 {
+	if w.budget -= n; w.budget < 0 {
 		w.bad = true
 	}
 }
 
-// inline says whether a value stands in place of its place.
-func inline(kind byte, wide int) bool {
+// inline reports whether a value of this type is stored directly in its offset field.
+func inline(kind byte, offsetSize int) bool {
 	switch kind {
 	case jsonLiteral, jsonInt16, jsonUint16:
 		return true
 	case jsonInt32, jsonUint32:
-		return wide == 4
+		return offsetSize == 4
 	}
 	return false
 }
@@ -232,13 +227,13 @@ func (w *jsonWriter) scalar(kind byte, p []byte) {
 		w.dst = append(w.dst, [...]string{"null", "true", "false"}[p[0]]...)
 	case jsonInt16, jsonInt32, jsonInt64:
 		shift := 64 - 8*size
-		w.dst = strconv.AppendInt(w.dst, int64(Little(p)<<shift)>>shift, 10)
+		w.dst = strconv.AppendInt(w.dst, int64(LittleEndian(p)<<shift)>>shift, 10)
 	case jsonUint16, jsonUint32, jsonUint64:
-		n := Little(p)
-		w.typed = w.typed || n <= math.MaxInt64 // text of such a number is read as a signed one
+		n := LittleEndian(p)
+		w.typed = w.typed || n <= math.MaxInt64 // as text it would be parsed as signed
 		w.dst = strconv.AppendUint(w.dst, n, 10)
 	case jsonDouble:
-		w.dst = appendJSONDouble(w.dst, math.Float64frombits(Little(p)))
+		w.dst = appendJSONDouble(w.dst, math.Float64frombits(LittleEndian(p)))
 	}
 }
 
@@ -254,7 +249,7 @@ func appendJSONDouble(dst []byte, v float64) []byte {
 	return append(dst, ".0"...)
 }
 
-// text reads bytes with their length before them: seven bits in a byte, the lowest first, the eighth saying that more follow.
+// text reads a string with a varint length prefix: seven bits per byte, least significant first, with the top bit as continuation flag.
 func (w *jsonWriter) text(p []byte) []byte {
 	n := uint64(0)
 	for i := range min(len(p), 5) {
@@ -269,7 +264,7 @@ func (w *jsonWriter) text(p []byte) []byte {
 	return nil
 }
 
-// opaque is a value of a type that JSON does not have: the code of the column's type, and its bytes.
+// opaque is a value of a non-JSON type, stored as a column type code and raw bytes.
 type opaque struct {
 	code byte
 	data []byte
@@ -299,11 +294,11 @@ func (o *opaque) appendDecimal(dst []byte) []byte {
 	return AppendDecimal(dst, o.data[2:], int(o.data[0]), int(o.data[1]))
 }
 
-// appendTime appends a date or time, whose number has the microseconds in the lowest 24 bits.
+// appendTime appends a packed date or time, which has the microseconds in its low 24 bits.
 func (o *opaque) appendTime(dst []byte) []byte {
 	const fractionBits = 24
-	var m moment
-	n := int64(Little(o.data))
+	var m temporal
+	n := int64(LittleEndian(o.data))
 	if n < 0 {
 		m.negative, n = true, -n
 	}
@@ -311,14 +306,14 @@ func (o *opaque) appendTime(dst []byte) []byte {
 	n >>= fractionBits
 	if o.code == codeTime {
 		m.setClock(uint64(n) & (1<<22 - 1))
-		return m.appendClock(dst, maxSeconds)
+		return m.appendClock(dst, maxFractionDigits)
 	}
 	m.setDay(uint64(n) >> 17 & (1<<22 - 1))
 	m.setClock(uint64(n) & (1<<17 - 1))
 	if o.code == codeDate {
 		return m.appendDate(dst)
 	}
-	return m.appendDateTime(dst, maxSeconds)
+	return m.appendDateTime(dst, maxFractionDigits)
 }
 
 func (o *opaque) appendText(dst []byte) []byte {
@@ -328,7 +323,7 @@ func (o *opaque) appendText(dst []byte) []byte {
 	case codeDate, codeTime, codeDateTime, codeTimestamp:
 		return append(o.appendTime(append(dst, '"')), '"')
 	}
-	const line = 57 // bytes, which are 76 letters
+	const line = 57 // bytes per line of 76 base64 characters
 	dst = append(strconv.AppendUint(append(dst, `"base64:type`...), uint64(o.code), 10), ':')
 	for rest := o.data; len(rest) > 0; {
 		n := min(line, len(rest))
@@ -399,7 +394,7 @@ func (w *jsonSQL) value(kind byte, p []byte) {
 			w.bad = true
 			return
 		}
-		w.dst = strconv.AppendFloat(w.dst, math.Float64frombits(Little(p[:8])), 'e', -1, 64)
+		w.dst = strconv.AppendFloat(w.dst, math.Float64frombits(LittleEndian(p[:8])), 'e', -1, 64)
 	case jsonOpaque:
 		if o := w.opaque(p); !w.bad {
 			w.dst = o.appendSQL(w.dst)
@@ -414,7 +409,7 @@ func (o *opaque) appendSQL(dst []byte) []byte {
 	case codeDecimal:
 		dst = o.appendDecimal(dst)
 		if o.data[1] == 0 {
-			dst = append(dst, '.') // a number with a point is a decimal one
+			dst = append(dst, '.') // the decimal point makes it a DECIMAL literal
 		}
 		return dst
 	case codeDate:
@@ -424,12 +419,11 @@ func (o *opaque) appendSQL(dst []byte) []byte {
 	case codeDateTime, codeTimestamp:
 		return append(o.appendTime(append(dst, "CAST('"...)), "' AS DATETIME(6))"...)
 	}
-	// Bytes are those of a VARBINARY unless a column of another type has them; the server's types of JSON tables are the
-	// only way to one without a table.
+	// A binary literal has type VARBINARY. Other types must come from a column, and JSON_TABLE is the only way to get a typed column without a table.
 	const column = "(SELECT c FROM JSON_TABLE('["
 	switch o.code {
 	case codeBit:
-		dst = strconv.AppendUint(append(dst, column...), Big(o.data), 10)
+		dst = strconv.AppendUint(append(dst, column...), BigEndian(o.data), 10)
 		dst = strconv.AppendInt(append(dst, "]','$[*]' COLUMNS(c BIT("...), int64(8*len(o.data)), 10)
 		return append(dst, ") PATH '$')) t)"...)
 	case codeTinyBlob, codeMediumBlob, codeLongBlob, codeBlob:

@@ -8,14 +8,13 @@ import (
 )
 
 const (
-	// surelyWhole is how many digits an integer may have without a doubt.
-	surelyWhole = 18
-	// maxScale is the most digits that a DECIMAL has behind the point.
+	// maxSafeIntDigits is the number of digits that always fits in a 64-bit integer.
+	maxSafeIntDigits = 18
+	// maxScale is the maximum scale of a DECIMAL.
 	maxScale = 30
 )
 
-// AppendJSONText appends the text of a JSON value, as a server of MySQL prints it, as AppendJSONLiteral does. What text tells of types is little: numbers that no
-// DOUBLE prints that way are DECIMAL, and would be others if the text were read.
+// AppendJSONText is like AppendJSONLiteral, but takes JSON text as printed by MySQL. The only type that can be recovered from text is DECIMAL, for numbers in a form that no DOUBLE has. Parsing these as plain JSON would change them.
 func AppendJSONText(dst, text []byte) []byte {
 	if !hasDecimal(text) {
 		return AppendQuoted(dst, text, "utf8mb4")
@@ -23,13 +22,13 @@ func AppendJSONText(dst, text []byte) []byte {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
 	out, err := appendJSONTokens(append(dst, "/*!50700 JSON_EXTRACT(JSON_ARRAY("...), d)
-	if err != nil { // no server prints that
+	if err != nil { // servers never print invalid JSON
 		return AppendQuoted(dst, text, "utf8mb4")
 	}
 	return append(appendInComment(append(out, "),'$[0]')*//*M! "...), text, "utf8mb4"), "*/"...)
 }
 
-// hasDecimal says whether there is a number in a JSON text that isDecimal.
+// hasDecimal reports whether the JSON text contains a number for which isDecimal is true.
 func hasDecimal(text []byte) bool {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
@@ -53,11 +52,11 @@ func hasDecimal(text []byte) bool {
 	return false
 }
 
-// isDecimal says whether a number was printed of a DECIMAL: neither an integer nor a DOUBLE has such a text.
+// isDecimal reports whether number must come from a DECIMAL, because no integer or DOUBLE is printed that way.
 func isDecimal(number []byte) bool {
 	whole, fraction, point := bytes.Cut(number, []byte{'.'})
 	digits := len(bytes.TrimPrefix(whole, []byte{'-'}))
-	if !point && digits <= surelyWhole || bytes.IndexByte(number, 'e') >= 0 || digits+len(fraction) > MaxDecimal || len(fraction) > maxScale {
+	if !point && digits <= maxSafeIntDigits || bytes.IndexByte(number, 'e') >= 0 || digits+len(fraction) > MaxDecimal || len(fraction) > maxScale {
 		return false
 	}
 	if !point {
@@ -70,7 +69,7 @@ func isDecimal(number []byte) bool {
 	return err == nil && !bytes.Equal(appendJSONDouble(buf[:0], v), number)
 }
 
-// appendJSONTokens appends the next value of a text as an expression that keeps the types of its members.
+// appendJSONTokens appends the next value from d as an SQL expression that preserves the types of its members.
 func appendJSONTokens(dst []byte, d *json.Decoder) ([]byte, error) {
 	token, err := d.Token()
 	if err != nil {
@@ -102,7 +101,7 @@ func appendJSONTokens(dst []byte, d *json.Decoder) ([]byte, error) {
 		switch fractional := strings.ContainsAny(v.String(), ".e"); {
 		case isDecimal([]byte(v)):
 			if !fractional {
-				dst = append(dst, '.') // a number with a point is a decimal one
+				dst = append(dst, '.') // the decimal point makes it a DECIMAL literal
 			}
 		case fractional && !strings.Contains(v.String(), "e"):
 			dst = append(dst, "e0"...)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestJSONText: only numbers that no integer and no DOUBLE prints are written as DECIMAL. move/apply has the same with servers.
+// TestJSONText checks that a number is written as DECIMAL only if no integer or DOUBLE prints that way. Package move/applier tests this against real servers.
 func TestJSONText(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"a": [1, -2.5, "19.90, \"", 1e30, true, null]}`: ``,
@@ -24,7 +24,7 @@ func TestJSONText(t *testing.T) {
 	}
 }
 
-// FuzzJSONText: whatever a server says, what comes of it ends the comment that it begins, and no earlier.
+// FuzzJSONText checks that no input can terminate an executable comment early or leave it open.
 func FuzzJSONText(f *testing.F) {
 	for _, s := range []string{`{"a": 19.90, "*/": "*/"}`, `[1.10`, `"\`, `-`, `1.10 2`, `{1.10: 2}`} {
 		f.Add([]byte(s))

@@ -6,25 +6,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendQuoted appends a string of a character set, for sessions in utf8mb4 with an empty sql_mode.
+// AppendQuoted appends a literal for a string in the given character set. The session must use utf8mb4 and an empty sql_mode.
 func AppendQuoted(dst, s []byte, charset string) []byte {
 	switch charset {
-	case "utf8mb4", "utf8mb3": // the latter has other names in other releases, and the same characters
+	case "utf8mb4", "utf8mb3": // utf8mb3 is a subset, and its name varies between releases
 		if utf8.Valid(s) {
 			return value.AppendString(dst, s, false)
 		}
 		charset = "utf8mb4"
 	case "latin1", "ascii":
-		if ascii(s) {
+		if isASCII(s) {
 			return value.AppendString(dst, s, false)
 		}
-	case "ucs2", "utf16", "utf16le", "utf32": // a text of single bytes is none in these
+	case "ucs2", "utf16", "utf16le", "utf32": // not ASCII-compatible, so use hex
 		return value.AppendBytes(append(append(append(dst, '_'), charset...), ' '), s)
 	}
 	return value.AppendString(append(append(dst, '_'), charset...), s, false)
 }
 
-func ascii(s []byte) bool {
+func isASCII(s []byte) bool {
 	for _, b := range s {
 		if b >= utf8.RuneSelf {
 			return false
@@ -33,17 +33,16 @@ func ascii(s []byte) bool {
 	return true
 }
 
-// appendInComment appends a string that also stands in comments which only one family reads: in quotes if its bytes need no escape and end none, else as
-// hexadecimal digits.
+// appendInComment appends a string literal that is safe inside an executable comment. It uses quotes if isCommentSafe allows that, and hexadecimal otherwise.
 func appendInComment(dst, s []byte, charset string) []byte {
-	if plain(s) {
+	if isCommentSafe(s) {
 		return append(append(append(dst, '\''), s...), '\'')
 	}
 	return value.AppendBytes(append(append(append(dst, '_'), charset...), ' '), s)
 }
 
-// plain says whether all bytes are printable ASCII that needs no escape and ends no comment.
-func plain(s []byte) bool {
+// isCommentSafe reports whether s is printable ASCII that needs no escaping and cannot terminate a comment.
+func isCommentSafe(s []byte) bool {
 	for _, b := range s {
 		if b < ' ' || b > '~' || b == '\'' || b == '\\' || b == '*' {
 			return false

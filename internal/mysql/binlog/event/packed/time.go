@@ -1,18 +1,14 @@
-// Package packed knows how servers write values into rows: dates and times, DECIMAL, and MySQL's binary JSON. It makes of
-// them the text that the server prints, and literals that store them again.
-//
-// It does not know columns (binlog/event does), and does not parse text.
+// Package packed decodes the binary encodings of temporal types, DECIMAL and MySQL JSON in row events. It produces the text that the server would print, and SQL literals that reproduce the values. Package binlog/event handles column metadata.
 package packed
 
 import "encoding/binary"
 
-// The temporal formats are those of MySQL's my_time library: since 5.6 big-endian numbers with as many bytes of fraction as
-// the column's digits need, before that decimal numbers. The caller makes sure that raw has the size that the type has.
+// The temporal formats are those of MySQL's my_time library. Since 5.6, values are big-endian integers followed by as many fractional bytes as the column's precision needs. Older versions pack the fields as decimal digits. Callers must ensure that raw has the correct size for the type.
 
-const maxSeconds = 6 // digits
+const maxFractionDigits = 6 // fractional seconds precision
 
-// Little reads a little-endian number of all of b, at most 8 bytes.
-func Little(b []byte) uint64 {
+// LittleEndian decodes b, which has at most 8 bytes, as a little-endian integer.
+func LittleEndian(b []byte) uint64 {
 	switch len(b) {
 	case 1:
 		return uint64(b[0])
@@ -30,8 +26,8 @@ func Little(b []byte) uint64 {
 	return v
 }
 
-// Big reads a big-endian number of all of b, at most 8 bytes.
-func Big(b []byte) uint64 {
+// BigEndian decodes b, which has at most 8 bytes, as a big-endian integer.
+func BigEndian(b []byte) uint64 {
 	var v uint64
 	for _, x := range b {
 		v = v<<8 | uint64(x)
@@ -53,44 +49,44 @@ func AppendDate(dst, raw []byte) []byte {
 	return m.appendDate(dst)
 }
 
-// AppendTime appends the text of a TIME of 3 bytes and its fraction.
+// AppendTime appends the text of a TIME (3 bytes plus fraction).
 func AppendTime(dst, raw []byte, digits int) []byte {
 	m := timeOf(raw)
 	return m.appendClock(dst, digits)
 }
 
-// AppendDateTime appends the text of a DATETIME of 5 bytes and its fraction.
+// AppendDateTime appends the text of a DATETIME (5 bytes plus fraction).
 func AppendDateTime(dst, raw []byte, digits int) []byte {
 	m := dateTimeOf(raw)
 	return m.appendDateTime(dst, digits)
 }
 
-// AppendTimestamp appends the text, in UTC, of a TIMESTAMP of 4 bytes and its fraction.
+// AppendTimestamp appends the text of a TIMESTAMP (4 bytes plus fraction) in UTC.
 func AppendTimestamp(dst, raw []byte, digits int) []byte {
-	m := timestampOf(Big(raw[:4]), fraction(raw[4:]))
+	m := timestampOf(BigEndian(raw[:4]), fraction(raw[4:]))
 	return m.appendDateTime(dst, digits)
 }
 
-// AppendOldTime appends the text of a TIME of before 5.6, which has 3 bytes.
+// AppendOldTime appends the text of a pre-5.6 TIME (3 bytes).
 func AppendOldTime(dst, raw []byte) []byte {
 	m := oldTimeOf(raw)
 	return m.appendClock(dst, 0)
 }
 
-// AppendOldDateTime appends the text of a DATETIME of before 5.6, which has 8 bytes.
+// AppendOldDateTime appends the text of a pre-5.6 DATETIME (8 bytes).
 func AppendOldDateTime(dst, raw []byte) []byte {
 	m := oldDateTimeOf(raw)
 	return m.appendDateTime(dst, 0)
 }
 
-// AppendOldTimestamp appends the text, in UTC, of a TIMESTAMP of before 5.6, which has 4 bytes.
+// AppendOldTimestamp appends the text of a pre-5.6 TIMESTAMP (4 bytes) in UTC.
 func AppendOldTimestamp(dst, raw []byte) []byte {
-	m := timestampOf(Little(raw), 0)
+	m := timestampOf(LittleEndian(raw), 0)
 	return m.appendDateTime(dst, 0)
 }
 
-// moment is a date and a time of day, or a TIME.
-type moment struct {
+// temporal is a date and a time of day, or a TIME.
+type temporal struct {
 	negative          bool
 	year, month, day  int
 	hour, minute, sec int
@@ -99,27 +95,27 @@ type moment struct {
 
 // appendNumber appends n with at least width digits.
 func appendNumber(dst []byte, n, width int) []byte {
-	var mem [20]byte
-	at := len(mem)
+	var buf [20]byte
+	at := len(buf)
 	for n > 0 || width > 0 {
 		at--
-		mem[at] = byte('0' + n%10)
+		buf[at] = byte('0' + n%10)
 		n /= 10
 		width--
 	}
-	return append(dst, mem[at:]...)
+	return append(dst, buf[at:]...)
 }
 
-// digit is the last digit of n.
+// digit returns the last decimal digit of n as ASCII.
 func digit(n int) byte { return '0' + byte(uint(n)%10) }
 
-func (m *moment) appendDate(dst []byte) []byte {
+func (m *temporal) appendDate(dst []byte) []byte {
 	return append(dst, digit(m.year/1000), digit(m.year/100), digit(m.year/10), digit(m.year), '-',
 		digit(m.month/10), digit(m.month), '-', digit(m.day/10), digit(m.day))
 }
 
-// appendClock appends the time of day with as many digits of a second.
-func (m *moment) appendClock(dst []byte, digits int) []byte {
+// appendClock appends the time of day with the given number of fractional digits.
+func (m *temporal) appendClock(dst []byte, digits int) []byte {
 	if m.negative {
 		dst = append(dst, '-')
 	}
@@ -132,46 +128,45 @@ func (m *moment) appendClock(dst []byte, digits int) []byte {
 	}
 	dst = append(dst, '.')
 	at := len(dst)
-	return appendNumber(dst, m.micros, maxSeconds)[:at+digits]
+	return appendNumber(dst, m.micros, maxFractionDigits)[:at+digits]
 }
 
-func (m *moment) appendDateTime(dst []byte, digits int) []byte {
+func (m *temporal) appendDateTime(dst []byte, digits int) []byte {
 	return m.appendClock(append(m.appendDate(dst), ' '), digits)
 }
 
-// setDay sets the date from year and month in one number, 13 months to a year, and the day in five bits.
-func (m *moment) setDay(n uint64) {
+// setDay unpacks a date encoded as (year*13+month)<<5 | day.
+func (m *temporal) setDay(n uint64) {
 	m.year, m.month, m.day = int(n>>5/13), int(n>>5%13), int(n&31)
 }
 
-// setClock sets the time of day from hours, and six bits each of minutes and seconds.
-func (m *moment) setClock(n uint64) {
+// setClock unpacks a time encoded as hour<<12 | minute<<6 | second.
+func (m *temporal) setClock(n uint64) {
 	m.hour, m.minute, m.sec = int(n>>12), int(n>>6&63), int(n&63)
 }
 
-// fraction reads the bytes behind the seconds, which hold two digits each, as microseconds.
+// fraction converts fractional seconds, stored with two digits of precision per byte, to microseconds.
 func fraction(b []byte) int {
-	n := int(Big(b))
+	n := int(BigEndian(b))
 	for i := len(b); i < 3; i++ {
 		n *= 100
 	}
 	return n
 }
 
-func dateTimeOf(raw []byte) (m moment) {
+func dateTimeOf(raw []byte) (m temporal) {
 	const sign = 1 << 39
-	n := Big(raw[:5]) - sign
+	n := BigEndian(raw[:5]) - sign
 	m.setDay(n >> 17 & (1<<22 - 1))
 	m.setClock(n & (1<<17 - 1))
 	m.micros = fraction(raw[5:])
 	return m
 }
 
-// timeOf reads a TIME: a number with its fraction in the lower bytes, moved up by half its range, so that negative ones
-// sort first.
-func timeOf(raw []byte) (m moment) {
+// timeOf decodes a TIME. The fraction is in the low bytes, and the value is biased by half its range so that negative times sort first.
+func timeOf(raw []byte) (m temporal) {
 	bits := 8 * (len(raw) - 3)
-	n := int64(Big(raw)) - 1<<(23+bits)
+	n := int64(BigEndian(raw)) - 1<<(23+bits)
 	if n < 0 {
 		m.negative, n = true, -n
 	}
@@ -183,22 +178,22 @@ func timeOf(raw []byte) (m moment) {
 	return m
 }
 
-// timestampOf reads the seconds since 1970. 0 is the date of zeros.
-func timestampOf(secs uint64, micros int) (m moment) {
+// timestampOf converts a Unix timestamp. A timestamp of 0 represents the zero date.
+func timestampOf(secs uint64, micros int) (m temporal) {
 	if secs == 0 {
-		return moment{micros: micros}
+		return temporal{micros: micros}
 	}
 	m.setUnix(secs)
 	m.micros = micros
 	return m
 }
 
-// setUnix sets date and time, UTC. Years are counted from March, so that the leap day comes last.
-func (m *moment) setUnix(secs uint64) {
+// setUnix sets the UTC date and time. The calculation starts each year in March so that the leap day comes last.
+func (m *temporal) setUnix(secs uint64) {
 	const (
 		day      = 86400
 		epoch    = 719468 // days from March 1 of the year 0 to 1970
-		era      = 146097 // days of 400 years
+		era      = 146097 // days in 400 years
 		fourYear = 1461
 		century  = 36524
 	)
@@ -218,13 +213,13 @@ func (m *moment) setUnix(secs uint64) {
 	}
 }
 
-func dateOf(raw []byte) moment {
-	n := int(Little(raw))
-	return moment{year: n >> 9, month: n >> 5 & 15, day: n & 31}
+func dateOf(raw []byte) temporal {
+	n := int(LittleEndian(raw))
+	return temporal{year: n >> 9, month: n >> 5 & 15, day: n & 31}
 }
 
-func oldTimeOf(raw []byte) (m moment) {
-	n := int(int32(Little(raw)<<8)) >> 8
+func oldTimeOf(raw []byte) (m temporal) {
+	n := int(int32(LittleEndian(raw)<<8)) >> 8
 	if n < 0 {
 		m.negative, n = true, -n
 	}
@@ -232,8 +227,8 @@ func oldTimeOf(raw []byte) (m moment) {
 	return m
 }
 
-func oldDateTimeOf(raw []byte) moment {
-	n := Little(raw)
+func oldDateTimeOf(raw []byte) temporal {
+	n := LittleEndian(raw)
 	date, clock := int(n/1000000%100000000), int(n%1000000)
-	return moment{year: date / 10000, month: date / 100 % 100, day: date % 100, hour: clock / 10000, minute: clock / 100 % 100, sec: clock % 100}
+	return temporal{year: date / 10000, month: date / 100 % 100, day: date % 100, hour: clock / 10000, minute: clock / 100 % 100, sec: clock % 100}
 }
