@@ -153,7 +153,7 @@ func callWithTerm(t *testing.T, s *service, name string, term uint64) (refused b
 	}
 	out := method.Call([]reflect.Value{reflect.ValueOf(t.Context()), req})
 	err, _ = out[1].Interface().(error)
-	if answer, ok := out[0].Interface().(*connect.Response[tabletv1.ConfirmReignResponse]); ok {
+	if answer, ok := out[0].Interface().(*connect.Response[tabletv1.ConfirmLeadershipResponse]); ok {
 		return err == nil && answer.Msg.GetRefusal() != "" && answer.Msg.ConfirmedFor == nil, err
 	}
 	code := connect.CodeOf(err)
@@ -201,7 +201,7 @@ func TestGrantedTermIsPersisted(t *testing.T) {
 	for _, tt := range []struct {
 		term, newer uint64
 	}{{4, 0}, {5, 0}, {4, 5}} {
-		r, err := s.ConfirmReign(t.Context(), connect.NewRequest(&tabletv1.ConfirmReignRequest{Alias: proto.String("zone1-102"), Term: &tt.term}))
+		r, err := s.ConfirmLeadership(t.Context(), connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: proto.String("zone1-102"), Term: &tt.term}))
 		if err != nil || (r.Msg.ConfirmedFor != nil) != (tt.newer == 0) || r.Msg.GetNewerTerm() != tt.newer {
 			t.Errorf("term %d: %v, %v", tt.term, r, err)
 		}

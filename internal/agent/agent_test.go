@@ -117,8 +117,8 @@ func TestFailover(t *testing.T) {
 				if n := s.count(a); n != "1" {
 					t.Errorf("the former primary has %s rows", n)
 				}
-				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetExtra().GetFiles() == 1 })
-				r, err := a.client.ListExtra(t.Context(), connect.NewRequest(&tabletv1.ListExtraRequest{}))
+				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetErrant().GetFiles() == 1 })
+				r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
 				if err != nil || len(r.Msg.GetFiles()) != 1 {
 					t.Fatalf("the files: %v, %v", r, err)
 				}
@@ -370,7 +370,7 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			if _, err := b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 				t.Errorf("UndoDemote was not rejected: %v", err)
 			}
-			if _, err := b.client.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{LoseReceived: proto.Bool(true)})); err != nil {
+			if _, err := b.client.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)})); err != nil {
 				t.Fatal(err)
 			}
 			b.wait("the server to become writable without the lost transactions", writable)

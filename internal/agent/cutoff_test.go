@@ -56,8 +56,8 @@ func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
 	if n := s.count(a); n != "1" {
 		t.Errorf("it has %s rows", n)
 	}
-	a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetExtra().GetFiles() == 1 })
-	r, err := a.client.ListExtra(t.Context(), connect.NewRequest(&tabletv1.ListExtraRequest{}))
+	a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetErrant().GetFiles() == 1 })
+	r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
 	if err != nil || len(r.Msg.GetFiles()) != 1 {
 		t.Fatalf("the files: %v, %v", r, err)
 	}

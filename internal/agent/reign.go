@@ -118,7 +118,7 @@ func (a *Agent) peer(alias string) (*topov1.Tablet, error) {
 	return view.Tablets[alias], nil
 }
 
-func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmReignResponse, seen bool, err error) {
+func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmLeadershipResponse, seen bool, err error) {
 	t, err := a.peer(alias)
 	if err != nil {
 		return nil, false, err
@@ -127,8 +127,8 @@ func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64
 	return a.peers.RequestGrant(ctx, t, a.cfg.Alias, view.Tablets[a.cfg.Alias], term)
 }
 
-// ConfirmReign gives the primary a time-limited lease grant. It refuses if this tablet knows of a newer term or a different primary, or has revoked the term.
-func (s *service) ConfirmReign(ctx context.Context, req *connect.Request[tabletv1.ConfirmReignRequest]) (*connect.Response[tabletv1.ConfirmReignResponse], error) {
+// ConfirmLeadership gives the primary a time-limited lease grant. It refuses if this tablet knows of a newer term or a different primary, or has revoked the term.
+func (s *service) ConfirmLeadership(ctx context.Context, req *connect.Request[tabletv1.ConfirmLeadershipRequest]) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
 	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
 	if term == 0 || alias == "" || alias == a.cfg.Alias {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a lease grant request requires a term and the alias of another tablet"))
@@ -136,17 +136,17 @@ func (s *service) ConfirmReign(ctx context.Context, req *connect.Request[tabletv
 	// A granted term is persisted below, so that no older term can be granted afterward.
 	if view, _ := a.shardView(); view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() != alias {
 		refusal := fmt.Sprintf("%s is primary in term %d", view.Shard.GetPrimary(), term)
-		return connect.NewResponse(&tabletv1.ConfirmReignResponse{Refusal: &refusal}), nil
+		return connect.NewResponse(&tabletv1.ConfirmLeadershipResponse{Refusal: &refusal}), nil
 	}
 	if err := a.validateTerm(ctx, term); err != nil {
-		return connect.NewResponse(&tabletv1.ConfirmReignResponse{Refusal: proto.String(err.Error())}), nil
+		return connect.NewResponse(&tabletv1.ConfirmLeadershipResponse{Refusal: proto.String(err.Error())}), nil
 	}
 	if err := a.stateFile.Update(func(st *memory.State) { st.ObserveTerm(term, "") }); err != nil {
 		return nil, internalError(err)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	resp := &tabletv1.ConfirmReignResponse{}
+	resp := &tabletv1.ConfirmLeadershipResponse{}
 	st := a.stateFile.State()
 	grant, refusal := a.voter.Grant(keeper.Boottime(), term, lease.TermState{Seen: st.Term, Revoked: st.RevokedTerm})
 	if refusal == "" {
@@ -281,7 +281,7 @@ func (a *Agent) grantRemaining() time.Duration {
 // reportLeaseGrants adds this tablet's lease grant and revoked term to the status. The caller must hold a.mu.
 func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
 	if term, left, ok := a.voter.ActiveGrant(keeper.Boottime()); ok {
-		s.PromisedTerm, s.PromisedLeft = &term, durationpb.New(left)
+		s.GrantedTerm, s.GrantedLeft = &term, durationpb.New(left)
 	}
 	if term := a.stateFile.State().RevokedTerm; term > 0 {
 		s.RevokedTerm = &term
@@ -308,7 +308,7 @@ func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1
 	ctx, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
-	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password}, []string{a.creds.App.User}, req.Msg.GetPatience().AsDuration())
+	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password}, []string{a.creds.App.User}, req.Msg.GetGracePeriod().AsDuration())
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {
 		return nil, fenceError(err, open)
 	}

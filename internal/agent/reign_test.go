@@ -79,7 +79,7 @@ func startPartitionableShard(t *testing.T, flavor string) (*shard, *partitionabl
 
 func holdsLease(st *tabletv1.FullStatus) bool {
 	l := st.GetLease()
-	return l.GetHeld() && l.GetTopologyReachable() && l.GetTerm() == 1 && l.GetLeft().AsDuration() > 0 && l.ReignLeft != nil && writable(st)
+	return l.GetHeld() && l.GetTopologyReachable() && l.GetTerm() == 1 && l.GetLeft().AsDuration() > 0 && l.LeadershipLeft != nil && writable(st)
 }
 
 // writer inserts rows over one connection until it fails or is told to stop.
@@ -143,7 +143,7 @@ func checkLeaseRecord(s *shard) {
 	if st := a.status(); st.GetReignTerm() != 1 {
 		s.t.Errorf("the last term recorded on the server is %d", st.GetReignTerm())
 	}
-	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil || l.ReignLeft != nil || l.Term != nil {
+	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil || l.LeadershipLeft != nil || l.Term != nil {
 		s.t.Errorf("a replica reports a lease: %v", l)
 	}
 }
@@ -162,9 +162,9 @@ func checkTopologyOutage(s *shard, store *partitionableStore) {
 	defer over.Stop()
 	a.wait("lease grants from the other tablets", func(st *tabletv1.FullStatus) bool {
 		l := st.GetLease()
-		return !l.GetHeld() && l.TopologyReachable != nil && !l.GetTopologyReachable() && l.ReignLeft != nil && len(l.GetConfirmations().GetList()) == 2
+		return !l.GetHeld() && l.TopologyReachable != nil && !l.GetTopologyReachable() && l.LeadershipLeft != nil && len(l.GetConfirmations().GetList()) == 2
 	})
-	if l := s.tablets[1].status().GetLease(); l.GetPromisedTerm() != 1 || l.GetPromisedLeft().AsDuration() <= 0 {
+	if l := s.tablets[1].status().GetLease(); l.GetGrantedTerm() != 1 || l.GetGrantedLeft().AsDuration() <= 0 {
 		s.t.Errorf("a tablet that has confirmed reports %v", l)
 	}
 	select {
@@ -227,7 +227,7 @@ func checkIsolatedPrimary(s *shard, store *partitionableStore) {
 		s.t.Errorf("a write succeeded %v after the partition, when the lease had expired", wrote)
 	}
 	st := a.wait("the server to be fenced", func(st *tabletv1.FullStatus) bool { return st.GetFenced() && st.GetServer().GetReadOnly() })
-	if st.GetLease().GetLapseReason() == "" || st.GetLease().ReignLeft != nil {
+	if st.GetLease().GetLapseReason() == "" || st.GetLease().LeadershipLeft != nil {
 		s.t.Errorf("status of the isolated primary: %v", st.GetLease())
 	}
 	if at := st.GetLease().GetLapsedAt().AsTime().Sub(isolatedAt); at > reign.LeaseTTL {
@@ -303,9 +303,9 @@ func checkRevocation(s *shard) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	a, b := s.tablets[0], s.tablets[1]
-	ask := func(term uint64, alias string) *tabletv1.ConfirmReignResponse {
+	ask := func(term uint64, alias string) *tabletv1.ConfirmLeadershipResponse {
 		s.t.Helper()
-		r, err := b.client.ConfirmReign(ctx, connect.NewRequest(&tabletv1.ConfirmReignRequest{Alias: &alias, Term: &term}))
+		r, err := b.client.ConfirmLeadership(ctx, connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &alias, Term: &term}))
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -379,7 +379,7 @@ func checkAbandonedRevocation(s *shard) {
 	b.wait("the receiver to run again", func(st *tabletv1.FullStatus) bool {
 		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetHeld() && st.GetLease().RevokedTerm == nil
 	})
-	r, err := b.client.ConfirmReign(s.t.Context(), connect.NewRequest(&tabletv1.ConfirmReignRequest{Alias: &s.tablets[0].cfg.Alias, Term: proto.Uint64(1)}))
+	r, err := b.client.ConfirmLeadership(s.t.Context(), connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &s.tablets[0].cfg.Alias, Term: proto.Uint64(1)}))
 	if err != nil || r.Msg.ConfirmedFor == nil {
 		s.t.Errorf("lease refused after the term resumed: %v, %v", r, err)
 	}

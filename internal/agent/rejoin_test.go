@@ -22,7 +22,7 @@ func (m *member) readErrantFile(name string) string {
 	m.t.Helper()
 	var text []byte
 	for {
-		r, err := m.client.ReadExtra(m.t.Context(), connect.NewRequest(&tabletv1.ReadExtraRequest{Name: &name, Offset: proto.Uint64(uint64(len(text)))}))
+		r, err := m.client.ReadErrant(m.t.Context(), connect.NewRequest(&tabletv1.ReadErrantRequest{Name: &name, Offset: proto.Uint64(uint64(len(text)))}))
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -34,7 +34,7 @@ func (m *member) readErrantFile(name string) string {
 }
 
 // checkSavedInsert checks that a file has exactly one row of table shop.t, with the given key, besides the primary's heartbeats.
-func checkSavedInsert(m *member, f *tabletv1.ExtraFile, key string) {
+func checkSavedInsert(m *member, f *tabletv1.ErrantFile, key string) {
 	m.t.Helper()
 	text := m.readErrantFile(f.GetName())
 	found := false
@@ -56,9 +56,9 @@ func checkSavedInsert(m *member, f *tabletv1.ExtraFile, key string) {
 	}
 }
 
-func (m *member) saveErrant(term uint64) *tabletv1.SaveExtraResponse {
+func (m *member) saveErrant(term uint64) *tabletv1.SaveErrantResponse {
 	m.t.Helper()
-	r, err := m.client.SaveExtra(m.t.Context(), connect.NewRequest(&tabletv1.SaveExtraRequest{Term: &term}))
+	r, err := m.client.SaveErrant(m.t.Context(), connect.NewRequest(&tabletv1.SaveErrantRequest{Term: &term}))
 	if err != nil {
 		m.t.Fatalf("%s: %v", m.cfg.Alias, err)
 	}
@@ -113,7 +113,7 @@ func TestErrantReplica(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b, c := s.tablets[1], s.tablets[2]
 			s.waitSameRows(a, b, c)
-			if r := c.saveErrant(1); r.GetExtra() != "" || r.File != nil {
+			if r := c.saveErrant(1); r.GetErrant() != "" || r.File != nil {
 				t.Errorf("a healthy replica has errant transactions: %v", r)
 			}
 			writeErrantRow(s, c)
@@ -138,10 +138,10 @@ func TestErrantReplica(t *testing.T) {
 			c.waitJoined(a, true)
 			s.mustExec(a, "INSERT INTO t VALUES (3)")
 			s.waitSameRows(a, b, c)
-			if st := c.status(); st.GetExtra().GetFiles() != 1 || st.GetExtra().GetNewest() != r.GetFile().GetName() {
-				t.Errorf("status reports %v", st.GetExtra())
+			if st := c.status(); st.GetErrant().GetFiles() != 1 || st.GetErrant().GetNewest() != r.GetFile().GetName() {
+				t.Errorf("status reports %v", st.GetErrant())
 			}
-			if r := c.saveErrant(1); r.GetExtra() != "" {
+			if r := c.saveErrant(1); r.GetErrant() != "" {
 				t.Errorf("the clone has errant transactions: %v", r)
 			}
 			checkPromoteClone(s, a, b, c)
@@ -159,7 +159,7 @@ func TestErrantWriteDuringCloneInstall(t *testing.T) {
 			if st := c.clone(1, "late", b); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
 				t.Fatalf("the copy: %v", st)
 			}
-			if r := c.saveErrant(1); r.GetExtra() != "" {
+			if r := c.saveErrant(1); r.GetErrant() != "" {
 				t.Fatalf("the replica already has errant transactions: %v", r)
 			}
 			c.kill()
@@ -172,7 +172,7 @@ func TestErrantWriteDuringCloneInstall(t *testing.T) {
 			c.waitJoined(a, true)
 			s.mustExec(a, "INSERT INTO t VALUES (3)")
 			s.waitSameRows(a, b, c)
-			r, err := c.client.ListExtra(t.Context(), connect.NewRequest(&tabletv1.ListExtraRequest{}))
+			r, err := c.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
 			if err != nil || len(r.Msg.GetFiles()) != 1 {
 				t.Fatalf("want the row in exactly one file: %v, %v", r, err)
 			}

@@ -141,11 +141,11 @@ func (s *service) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.W
 // StartServer allows the agent to start the server, and returns once the server responds.
 func (s *service) StartServer(ctx context.Context, req *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error) {
 	a := s.agent
-	if a.srv == nil && !req.Msg.GetLoseReceived() {
+	if a.srv == nil && !req.Msg.GetAcceptDataLoss() {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("cannot start an adopted server; use the service manager that runs it"))
 	}
 	err := a.setStopped(false, false)
-	if req.Msg.GetLoseReceived() {
+	if req.Msg.GetAcceptDataLoss() {
 		err = errors.Join(err, a.stateFile.SetRequiredPosition(""))
 	}
 	if err != nil {
@@ -308,7 +308,7 @@ func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.Demo
 		if out, err = rp.Demote(ctx, req.Msg.GetDrain().AsDuration()); err != nil {
 			return err
 		}
-		if req.Msg.GetFollowLater() {
+		if req.Msg.GetDeferReplication() {
 			rp.DeferReplication(term)
 		}
 		if waited, err := a.reader.StopHeartbeat(ctx, a.lastHeartbeat()); err != nil || !waited {
@@ -406,7 +406,7 @@ func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv
 		return nil, err
 	}
 	return connect.NewResponse(&tabletv1.StopReceiverResponse{
-		Received: out.Received, Applied: out.Applied, Owed: out.Required, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.grantRemaining()),
+		Received: out.Received, Applied: out.Applied, RequiredPosition: out.Required, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.grantRemaining()),
 	}), nil
 }
 

@@ -41,7 +41,7 @@ func (a *Agent) isDemotedPrimary() bool {
 // reportStreams adds the state of the account lock and of the data movement streams to the status.
 func (a *Agent) reportStreams(s *tabletv1.FullStatus) {
 	if closed, known := a.accountLock.Locked(); known {
-		s.Closed = &closed
+		s.AppAccountLocked = &closed
 	} else {
 		s.Unknowns["closed"] = "the agent has not checked whether the application account is locked"
 	}

@@ -44,7 +44,7 @@ func (a *App) tabletErrant() *cobra.Command {
 			if len(args) == 2 {
 				return a.printErrantFile(cmd, args[0], args[1])
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListExtra, &controlv1.ListExtraRequest{Alias: &args[0]})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant, &controlv1.ListErrantRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -71,7 +71,7 @@ func aliasAndName(cmd *cobra.Command, args []string) error {
 }
 
 // formatErrantTables summarizes a file's inserted, updated and deleted rows per table.
-func formatErrantTables(f *tabletv1.ExtraFile) string {
+func formatErrantTables(f *tabletv1.ErrantFile) string {
 	var out []string
 	for _, t := range f.GetTables() {
 		out = append(out, fmt.Sprintf("%s +%d ~%d -%d", t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
@@ -83,7 +83,7 @@ func formatErrantTables(f *tabletv1.ExtraFile) string {
 func (a *App) printErrantFile(cmd *cobra.Command, alias, name string) error {
 	var offset uint64
 	for {
-		res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ReadExtra, &controlv1.ReadExtraRequest{Alias: &alias, Name: &name, Offset: &offset})
+		res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant, &controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
 		if err != nil {
 			return err
 		}

@@ -145,7 +145,7 @@ func (a *App) tabletStart() *cobra.Command {
 		Example: "  pelorus tablet start zone1-103",
 		Args:    console.ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], LoseReceived: &lose})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
 			if err != nil {
 				return err
 			}
@@ -327,7 +327,7 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 		return
 	}
 	releases := map[string]map[string]int{}
-	for _, p := range u.GetParts() {
+	for _, p := range u.GetComponents() {
 		release := cmp.Or(p.GetRelease(), "unknown")
 		if releases[release] == nil {
 			releases[release] = map[string]int{}
@@ -345,7 +345,7 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 		}
 		fmt.Fprintf(a.Out, "release  %s: %s\n", release, strings.Join(parts, ", "))
 	}
-	for _, unseen := range u.GetUnseen() {
+	for _, unseen := range u.GetUnknownReleases() {
 		fmt.Fprintf(a.Out, "unknown  %s\n", unseen)
 	}
 	for i, step := range u.GetNext() {
@@ -355,14 +355,14 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 		}
 		fmt.Fprintf(a.Out, "%-8s %s: %s\n", when, strings.Join(step.GetNames(), ", "), step.GetAdvice())
 	}
-	a.printLimitedAnalyses(u.GetBlind())
+	a.printLimitedAnalyses(u.GetIncompleteAnalyses())
 }
 
 // printLimitedAnalyses prints the analyses that lack input, grouped by the missing facts and the tablets that omit them.
-func (a *App) printLimitedAnalyses(list []*controlv1.BlindAnalysis) {
-	var order []*controlv1.BlindAnalysis
+func (a *App) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
+	var order []*controlv1.IncompleteAnalysis
 	codes := map[string][]string{}
-	missingKey := func(b *controlv1.BlindAnalysis) string {
+	missingKey := func(b *controlv1.IncompleteAnalysis) string {
 		return strings.Join(b.GetTablets(), " ") + "," + strings.Join(b.GetFacts(), " ")
 	}
 	for _, b := range list {

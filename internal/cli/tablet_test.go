@@ -29,7 +29,7 @@ func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 		}
 	}
 	for _, code := range []string{"disk_low", "clock_skew"} {
-		res.Upgrade.Blind = append(res.Upgrade.Blind, &controlv1.BlindAnalysis{Code: &code, Tablets: tablets, Facts: []string{"taken_at"}})
+		res.Upgrade.IncompleteAnalyses = append(res.Upgrade.IncompleteAnalyses, &controlv1.IncompleteAnalysis{Code: &code, Tablets: tablets, Facts: []string{"taken_at"}})
 	}
 	const some = "zone1-100, zone1-101, zone1-102, zone1-103, zone1-104, zone1-105, zone1-106, zone1-107 and 92 more"
 	want := strings.Join([]string{

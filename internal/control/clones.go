@@ -52,32 +52,32 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.CloneTabletResponse{Workflow: w}), nil
 }
 
-// ListExtra implements the API.
-func (s fleetService) ListExtra(ctx context.Context, req *connect.Request[controlv1.ListExtraRequest]) (*connect.Response[controlv1.ListExtraResponse], error) {
+// ListErrant implements the API.
+func (s fleetService) ListErrant(ctx context.Context, req *connect.Request[controlv1.ListErrantRequest]) (*connect.Response[controlv1.ListErrantResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	resp, err := s.Agents.Agent(rec).ListExtra(ctx, connect.NewRequest(&tabletv1.ListExtraRequest{}))
+	resp, err := s.Agents.Agent(rec).ListErrant(ctx, connect.NewRequest(&tabletv1.ListErrantRequest{}))
 	if err != nil {
 		return nil, agentError(rec, err)
 	}
-	return connect.NewResponse(&controlv1.ListExtraResponse{Files: resp.Msg.GetFiles()}), nil
+	return connect.NewResponse(&controlv1.ListErrantResponse{Files: resp.Msg.GetFiles()}), nil
 }
 
-// ReadExtra implements the API.
-func (s fleetService) ReadExtra(ctx context.Context, req *connect.Request[controlv1.ReadExtraRequest]) (*connect.Response[controlv1.ReadExtraResponse], error) {
+// ReadErrant implements the API.
+func (s fleetService) ReadErrant(ctx context.Context, req *connect.Request[controlv1.ReadErrantRequest]) (*connect.Response[controlv1.ReadErrantResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	resp, err := s.Agents.Agent(rec).ReadExtra(ctx, connect.NewRequest(&tabletv1.ReadExtraRequest{Name: req.Msg.Name, Offset: req.Msg.Offset}))
+	resp, err := s.Agents.Agent(rec).ReadErrant(ctx, connect.NewRequest(&tabletv1.ReadErrantRequest{Name: req.Msg.Name, Offset: req.Msg.Offset}))
 	if err != nil {
 		return nil, agentError(rec, err)
 	}
-	return connect.NewResponse(&controlv1.ReadExtraResponse{Data: resp.Msg.GetData()}), nil
+	return connect.NewResponse(&controlv1.ReadErrantResponse{Data: resp.Msg.GetData()}), nil
 }

@@ -98,7 +98,7 @@ func (s *Server) checkReleases(ctx context.Context, f *checkup.Findings, status 
 	}
 	advice, skews := upgrade.PlanUpgrade(cluster)
 	if err != nil {
-		advice.Unseen = append(advice.Unseen, "other control nodes: the topology cannot be read")
+		advice.UnknownReleases = append(advice.UnknownReleases, "other control nodes: the topology cannot be read")
 	}
 	for _, skew := range skews {
 		if skew.Unsupported {
@@ -107,7 +107,7 @@ func (s *Server) checkReleases(ctx context.Context, f *checkup.Findings, status 
 			f.Add(checkup.Info, "version_skew", skew.Scope, skew.Message, skew.Hint)
 		}
 	}
-	if n := len(advice.GetBlind()); n > 0 {
+	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
 		f.Add(checkup.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
 			"upgrade these agents; the orchestrator does not act on missing facts")
 	}

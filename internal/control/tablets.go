@@ -243,7 +243,7 @@ func (s fleetService) StartTablet(ctx context.Context, req *connect.Request[cont
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	if _, err := s.Agents.Agent(rec).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{LoseReceived: req.Msg.LoseReceived})); err != nil {
+	if _, err := s.Agents.Agent(rec).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: req.Msg.AcceptDataLoss})); err != nil {
 		return nil, agentError(rec, err)
 	}
 	return connect.NewResponse(&controlv1.StartTabletResponse{}), nil

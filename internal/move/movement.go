@@ -13,7 +13,7 @@ import (
 
 // StreamID returns the ID under which the targets store the stream from one source of a movement.
 func StreamID(m *reshardv1.Movement, source int) string {
-	return m.GetWorkflow() + "#" + strconv.FormatUint(uint64(m.GetLeg()), 10) + "/" + m.GetSources()[source].GetShard()
+	return m.GetWorkflow() + "#" + strconv.FormatUint(uint64(m.GetGeneration()), 10) + "/" + m.GetSources()[source].GetShard()
 }
 
 // ParseStreamID parses a stream ID. ok is false if id is malformed.
@@ -74,7 +74,7 @@ func AcrossKeyspaces(m *reshardv1.Movement) bool {
 // IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its keyspace.
 func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
-		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED &&
+		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == keyspace && e.GetShard() == shard })
 	})
 }
@@ -130,12 +130,12 @@ func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 // RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace now serves it.
 func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
-		if slices.ContainsFunc(m.GetDebts(), func(d *reshardv1.Debt) bool {
+		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool {
 			return d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database && slices.Contains(d.GetDrop(), table)
 		}) {
 			return true // the table is about to be dropped
 		}
-		return AcrossKeyspaces(m) && m.GetLeg() > 1 && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED &&
+		return AcrossKeyspaces(m) && m.GetGeneration() > 1 && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
 				return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
 			}) && slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
@@ -144,8 +144,8 @@ func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, t
 
 // Reverse swaps the sources and targets of a movement and increments its stream generation.
 func Reverse(m *reshardv1.Movement) {
-	generation := m.GetLeg() + 1
-	m.Leg = &generation
+	generation := m.GetGeneration() + 1
+	m.Generation = &generation
 	m.Sources, m.Targets = m.GetTargets(), m.GetSources()
 	for _, t := range m.GetTables() {
 		t.OnSources, t.OnTargets = t.GetOnTargets(), t.GetOnSources()

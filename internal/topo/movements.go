@@ -111,12 +111,12 @@ func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, sha
 		if err != nil {
 			return err
 		}
-		matches := func(d *reshardv1.Debt) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }
-		if !slices.ContainsFunc(rec.Debts, matches) {
+		matches := func(d *reshardv1.PendingCleanup) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }
+		if !slices.ContainsFunc(rec.PendingCleanups, matches) {
 			return nil // already removed; the record may now belong to a new workflow of the same name
 		}
-		rec.Debts = slices.DeleteFunc(rec.Debts, matches)
-		if len(rec.Debts) == 0 {
+		rec.PendingCleanups = slices.DeleteFunc(rec.PendingCleanups, matches)
+		if len(rec.PendingCleanups) == 0 {
 			return t.DeleteMovement(ctx, workflow, rev)
 		}
 		_, err = t.PutMovement(ctx, rec, rev)
@@ -128,7 +128,7 @@ func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, sha
 func (t *Topo) RemovePendingCleanups(ctx context.Context, keyspace, shard string) error {
 	all, err := t.Movements(ctx)
 	for _, m := range all {
-		if slices.ContainsFunc(m.GetDebts(), func(d *reshardv1.Debt) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }) {
+		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }) {
 			err = errors.Join(err, t.RemovePendingCleanup(ctx, m.GetWorkflow(), keyspace, shard))
 		}
 	}

@@ -25,7 +25,7 @@ func TestMovements(t *testing.T) {
 	move := func(id string, shards ...string) *reshardv1.Movement {
 		m := &reshardv1.Movement{Workflow: &id}
 		for _, s := range shards {
-			m.Debts = append(m.Debts, &reshardv1.Debt{Keyspace: proto.String("shop"), Shard: &s})
+			m.PendingCleanups = append(m.PendingCleanups, &reshardv1.PendingCleanup{Keyspace: proto.String("shop"), Shard: &s})
 		}
 		return m
 	}
@@ -45,7 +45,7 @@ func TestMovements(t *testing.T) {
 		t.Fatal(err)
 	}
 	list, err := tp.Movements(ctx)
-	if err != nil || len(list) != 1 || list[0].GetWorkflow() != "shop.a" || len(list[0].GetDebts()) != 1 || list[0].GetDebts()[0].GetShard() != "80-" {
+	if err != nil || len(list) != 1 || list[0].GetWorkflow() != "shop.a" || len(list[0].GetPendingCleanups()) != 1 || list[0].GetPendingCleanups()[0].GetShard() != "80-" {
 		t.Errorf("remaining movements: %v (%v)", list, err)
 	}
 }

@@ -41,7 +41,7 @@ func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) 
 		if err := fn(rec); err != nil {
 			return err
 		}
-		if len(rec.Modes) > maxModes || len(rec.Windows) > maxWindows || len(rec.Clearances) > maxRecoveryAcks {
+		if len(rec.Modes) > maxModes || len(rec.Windows) > maxWindows || len(rec.Acknowledgements) > maxRecoveryAcks {
 			return fmt.Errorf("orchestrator policy is limited to %d modes, %d maintenance windows and %d recovery acknowledgements: %w", maxModes, maxWindows, maxRecoveryAcks, ErrInvalid)
 		}
 		if _, err = t.write(ctx, "orchestrator policy", policyKey, rec, rev); !errors.Is(err, ErrConflict) {

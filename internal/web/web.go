@@ -63,7 +63,7 @@ type view struct {
 // shardFindings returns a shard's findings, or nil if it has not been analyzed.
 func shardFindings(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 	for _, f := range v.Findings.GetShards() {
-		if f.GetKeyspace() == s.GetKeyspace() && f.GetShard() == s.GetName() && f.GetLookedAt() != nil {
+		if f.GetKeyspace() == s.GetKeyspace() && f.GetShard() == s.GetName() && f.GetAnalyzedAt() != nil {
 			return f
 		}
 	}
@@ -71,15 +71,15 @@ func shardFindings(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 }
 
 func formatFindingStatus(f *controlv1.ShardFinding) string {
-	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(f.GetVerdict().String(), "VERDICT_")), "_", " ")
+	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(f.GetStatus().String(), "VERDICT_")), "_", " ")
 }
 
 // nextAction describes the recovery that starts for a finding, or why none does.
 func nextAction(f *controlv1.ShardFinding) string {
-	if f.GetBegins() {
-		return f.GetCure() + " is starting"
+	if f.GetStarts() {
+		return f.GetAction() + " is starting"
 	}
-	return f.GetRuling()
+	return f.GetBlockedReason()
 }
 
 func formatScope(s *orchv1.Scope) string {

@@ -25,9 +25,9 @@ func cluster() Cluster {
 			{Keyspace: proto.String("shop"), Name: proto.String("80-"), Health: controlv1.Health_HEALTH_OK.Enum(), Shard: &topov1.Shard{}},
 		}}}},
 		Findings: &controlv1.ListFindingsResponse{Shards: []*controlv1.ShardFindings{{
-			Keyspace: proto.String("shop"), Shard: proto.String("-80"), LookedAt: at, Running: proto.String("shop.fence-tablet-1"), Findings: []*controlv1.ShardFinding{
-				{Code: proto.String("primary_server_dead"), Says: proto.String("it is <dead>"), Verdict: controlv1.Verdict_VERDICT_HELD_BACK.Enum(), Why: proto.String("w"), Ruling: proto.String("it must wait")},
-				{Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"), Verdict: controlv1.Verdict_VERDICT_REPAIR.Enum(), Cure: proto.String("set_type"), Begins: proto.Bool(true)},
+			Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: at, Running: proto.String("shop.fence-tablet-1"), Findings: []*controlv1.ShardFinding{
+				{Code: proto.String("primary_server_dead"), Description: proto.String("it is <dead>"), Status: controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(), Reason: proto.String("w"), BlockedReason: proto.String("it must wait")},
+				{Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"), Status: controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Action: proto.String("set_type"), Starts: proto.Bool(true)},
 			},
 		}}},
 		Policy: &controlv1.GetPolicyResponse{

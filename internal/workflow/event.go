@@ -62,7 +62,7 @@ type Outcome struct {
 	Took     time.Duration
 	// Facts are merged into the record's facts. A nil value deletes a fact.
 	Facts Facts
-	Parts []*workflowv1.Part
+	Parts []*workflowv1.UpgradeComponent
 	// Evidence, if not nil, replaces the record's evidence.
 	Evidence *workflowv1.Evidence
 }

@@ -140,10 +140,10 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 }
 
 // truncateParts shortens per-target results and limits their number, keeping failures first.
-func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
-	var failed, succeeded []*workflowv1.Part
+func truncateParts(in []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
+	var failed, succeeded []*workflowv1.UpgradeComponent
 	for _, p := range in {
-		q := &workflowv1.Part{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
+		q := &workflowv1.UpgradeComponent{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
 		if p.GetDetail() != "" {
 			q.Detail = proto.String(clip(p.GetDetail(), maxText/2))
 		}
@@ -162,14 +162,14 @@ func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
 }
 
 // restoreOrder puts the shortened results back into their original start order. It requires that none was dropped.
-func restoreOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
+func restoreOrder(in, short []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
 	failed, succeeded := 0, 0
 	for _, p := range in {
 		if p.Error != nil {
 			succeeded++
 		}
 	}
-	out := make([]*workflowv1.Part, len(in))
+	out := make([]*workflowv1.UpgradeComponent, len(in))
 	for i, p := range in {
 		if p.Error != nil {
 			out[i] = short[failed]

@@ -79,7 +79,7 @@ func New(p Plan, now time.Time) (*workflowv1.Workflow, error) {
 // Declined creates a final record for a workflow that was considered the given number of times but not started. It omits the plan's operation.
 func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error) {
 	w := p.record(now)
-	w.State, w.Times = workflowv1.State_STATE_DECLINED.Enum(), &times
+	w.State, w.DeclineCount = workflowv1.State_STATE_DECLINED.Enum(), &times
 	w.Claims = nil
 	return w, checkRecord(w)
 }
@@ -90,7 +90,7 @@ func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, boo
 		return nil, false
 	}
 	out := proto.CloneOf(later)
-	out.CreatedAt, out.Times = first.CreatedAt, proto.Uint32(first.GetTimes()+later.GetTimes())
+	out.CreatedAt, out.DeclineCount = first.CreatedAt, proto.Uint32(first.GetDeclineCount()+later.GetDeclineCount())
 	if out.GetUpdatedAt().AsTime().Before(first.GetUpdatedAt().AsTime()) {
 		out.UpdatedAt = first.UpdatedAt // the first writer's clock was ahead
 	}

@@ -54,7 +54,7 @@ func (s *siteFixture) waitFindings(codes ...analysis.Code) {
 			var confirmed []string
 			for _, shard := range res.GetShards() {
 				for _, f := range shard.GetFindings() {
-					if f.GetVerdict() != controlv1.Verdict_VERDICT_UNCLEAR {
+					if f.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_UNKNOWN {
 						confirmed = append(confirmed, f.GetCode())
 					}
 				}

@@ -170,7 +170,7 @@ func (fx *fixture) checkDoctorAdvice() {
 				next = append(next, step.GetNames()...)
 			}
 		}
-		for _, analysis := range res.GetUpgrade().GetBlind() {
+		for _, analysis := range res.GetUpgrade().GetIncompleteAnalyses() {
 			blind = append(blind, analysis.GetTablets()...)
 		}
 		slices.Sort(next)

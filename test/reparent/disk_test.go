@@ -50,7 +50,7 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			cl.await("the row everywhere", func() bool { return cl.count(b) == "1" && cl.count(c) == "1" && cl.isHealthy(a, 3) })
 			cl.await("the replica to reach its required position", func() bool {
 				r := cl.status(b).GetReplication()
-				return r != nil && r.Owed != nil && r.GetOwed() == "" && !r.GetEmptied()
+				return r != nil && r.RequiredPosition != nil && r.GetRequiredPosition() == "" && !r.GetDataLost()
 			})
 
 			t.Log("a replica that cannot catch up does not block a candidate that contains its required position")
@@ -68,12 +68,12 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			cl.restartWithEmptyDisk(b)
 			cl.await("the replica to record its required position", func() bool {
 				r := cl.status(b).GetReplication()
-				return r.GetOwed() != "" && r.GetReceiver() == "No"
+				return r.GetRequiredPosition() != "" && r.GetReceiver() == "No"
 			})
 			must(t, cl.exec(a, "INSERT INTO t VALUES (2)"))
 			deadline := time.Now().Add(receiverRetryWait)
 			cl.await("the agent to retry the receiver", func() bool {
-				if r := cl.status(b).GetReplication(); r != nil && r.GetOwed() == "" {
+				if r := cl.status(b).GetReplication(); r != nil && r.GetRequiredPosition() == "" {
 					t.Fatalf("the required position was lost: %v", r)
 				}
 				return time.Now().After(deadline)

@@ -233,11 +233,11 @@ func (w *workflowEnv) pauseAndStreamErrors() {
 	w.stopAgent(highShard)
 	w.killServer(highShard)
 	must(w.t, w.sql(sourceShard, "DELETE FROM item WHERE id > 300"))
-	w.waitStream("a retryable error", func(s *tabletv1.StreamStatus) bool { return s.GetError() != "" && !s.GetNeverHeals() })
+	w.waitStream("a retryable error", func(s *tabletv1.StreamStatus) bool { return s.GetError() != "" && !s.GetErrorPermanent() })
 	w.startAgent(highShard)
 	w.await("the stream recovers", func() error { return w.checkTargetRowCount("SELECT id FROM item", 300) })
 	must(w.t, w.sql(sourceShard, "ALTER TABLE item COMMENT 'altered'"))
-	w.waitStream("a permanent error", func(s *tabletv1.StreamStatus) bool { return s.GetNeverHeals() })
+	w.waitStream("a permanent error", func(s *tabletv1.StreamStatus) bool { return s.GetErrorPermanent() })
 	w.mustOperate(run.CancelOperation, nil)
 }
 

@@ -252,7 +252,7 @@ func (w *workflowEnv) describeState() (string, error) {
 	case err != nil:
 		return "", err
 	default:
-		fmt.Fprintf(&out, "%v from %d shards to %d, pending cleanup %v\n", m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetDebts())
+		fmt.Fprintf(&out, "%v from %d shards to %d, pending cleanup %v\n", m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetPendingCleanups())
 		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 			if err := w.checkCopied(m); err != nil {
 				return "", err

@@ -282,7 +282,7 @@ func (d *driver) swap() error {
 	next := proto.CloneOf(rec)
 	next.Term, next.Primary = proto.Uint64(d.term()+1), proto.String(d.candidate().alias)
 	if position, ok := d.text("inherits"); ok && !d.n.w.bug(bugOmitsPromotionPosition) {
-		next.Inheritance = &topov1.Inheritance{Term: next.Term, Position: &position}
+		next.PromotionPosition = &topov1.PromotionPosition{Term: next.Term, Position: &position}
 	}
 	_, err = d.topo.PutShard(ctx, next, rev, conds...)
 	return err

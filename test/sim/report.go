@@ -194,7 +194,7 @@ func (a *agent) leaseStatus() *tabletv1.LeaseStatus {
 		l.Term = &v.Term
 	}
 	if v.Phase == lease.Leading && now < v.Until {
-		l.ReignLeft = durationpb.New(v.Until.Sub(now))
+		l.LeadershipLeft = durationpb.New(v.Until.Sub(now))
 	}
 	if a.disk.revoked > 0 {
 		l.RevokedTerm = &a.disk.revoked

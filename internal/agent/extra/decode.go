@@ -167,11 +167,11 @@ func (l *limitedWriter) Write(b []byte) (int, error) {
 type decodeStats struct {
 	bytes  int64
 	seen   map[string]bool
-	tables map[string]*tabletv1.ExtraTable
+	tables map[string]*tabletv1.ErrantTable
 }
 
 func newDecodeStats() *decodeStats {
-	return &decodeStats{seen: map[string]bool{}, tables: map[string]*tabletv1.ExtraTable{}}
+	return &decodeStats{seen: map[string]bool{}, tables: map[string]*tabletv1.ErrantTable{}}
 }
 
 // set returns the MySQL GTIDs seen in the output.
@@ -226,10 +226,10 @@ func (c *decodeStats) parseLine(b []byte) {
 		}
 		return
 	}
-	for prefix, add := range map[string]func(*tabletv1.ExtraTable){
-		"### INSERT INTO ": func(t *tabletv1.ExtraTable) { t.Inserted = proto.Uint64(t.GetInserted() + 1) },
-		"### UPDATE ":      func(t *tabletv1.ExtraTable) { t.Updated = proto.Uint64(t.GetUpdated() + 1) },
-		"### DELETE FROM ": func(t *tabletv1.ExtraTable) { t.Deleted = proto.Uint64(t.GetDeleted() + 1) },
+	for prefix, add := range map[string]func(*tabletv1.ErrantTable){
+		"### INSERT INTO ": func(t *tabletv1.ErrantTable) { t.Inserted = proto.Uint64(t.GetInserted() + 1) },
+		"### UPDATE ":      func(t *tabletv1.ErrantTable) { t.Updated = proto.Uint64(t.GetUpdated() + 1) },
+		"### DELETE FROM ": func(t *tabletv1.ErrantTable) { t.Deleted = proto.Uint64(t.GetDeleted() + 1) },
 	} {
 		if rest, ok := bytes.CutPrefix(b, []byte(prefix)); ok {
 			add(c.table(string(bytes.ReplaceAll(bytes.TrimSpace(rest), []byte("`"), nil))))
@@ -240,20 +240,20 @@ func (c *decodeStats) parseLine(b []byte) {
 // maxTables bounds the tables that are counted one by one.
 const maxTables = 1000
 
-func (c *decodeStats) table(name string) *tabletv1.ExtraTable {
+func (c *decodeStats) table(name string) *tabletv1.ErrantTable {
 	if len(c.tables) >= maxTables && c.tables[name] == nil {
 		name = "others"
 	}
 	t := c.tables[name]
 	if t == nil {
-		t = &tabletv1.ExtraTable{Name: &name}
+		t = &tabletv1.ErrantTable{Name: &name}
 		c.tables[name] = t
 	}
 	return t
 }
 
-func (c *decodeStats) list() []*tabletv1.ExtraTable {
-	var out []*tabletv1.ExtraTable
+func (c *decodeStats) list() []*tabletv1.ErrantTable {
+	var out []*tabletv1.ErrantTable
 	for _, name := range slices.Sorted(maps.Keys(c.tables)) {
 		out = append(out, c.tables[name])
 	}

@@ -89,7 +89,7 @@ type Cause struct {
 }
 
 // Save writes the found transactions to a file, unless a file already holds them. Transactions purged from the binlogs are omitted; see Found.Unsaved.
-func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause) (*tabletv1.ExtraFile, error) {
+func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause) (*tabletv1.ErrantFile, error) {
 	if found.Saveable() == "" {
 		return nil, errors.New("there is nothing to save")
 	}
@@ -108,7 +108,7 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("save the transactions %s: %w", found.Saveable(), err), remove(path))
 	}
-	f := &tabletv1.ExtraFile{
+	f := &tabletv1.ErrantFile{
 		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &cause.Reason, Term: &cause.Term, Gtids: proto.String(found.Saveable()),
 		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)), Tables: count.list(),
 	}
@@ -120,7 +120,7 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 }
 
 // writeMetadata writes the JSON file that marks a saved file as complete.
-func (s *Store) writeMetadata(f *tabletv1.ExtraFile) error {
+func (s *Store) writeMetadata(f *tabletv1.ErrantFile) error {
 	b, err := protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(f)
 	if err != nil {
 		return fmt.Errorf("encode errant transaction metadata: %w", err)
@@ -132,18 +132,18 @@ func (s *Store) writeMetadata(f *tabletv1.ExtraFile) error {
 }
 
 // Files returns up to 100 saved files, newest first.
-func (s *Store) Files() ([]*tabletv1.ExtraFile, error) {
+func (s *Store) Files() ([]*tabletv1.ErrantFile, error) {
 	names, err := s.Names()
 	if err != nil {
 		return nil, err
 	}
-	out := make([]*tabletv1.ExtraFile, 0, len(names))
+	out := make([]*tabletv1.ErrantFile, 0, len(names))
 	for _, name := range names[:min(len(names), maxListed)] {
 		b, err := os.ReadFile(s.path(name, ".json"))
 		if err != nil {
 			return nil, fmt.Errorf("list saved transactions: %w", err)
 		}
-		f := &tabletv1.ExtraFile{}
+		f := &tabletv1.ErrantFile{}
 		if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, f); err != nil {
 			return nil, fmt.Errorf("parse the metadata of errant transaction file %s: %w", name, err)
 		}
@@ -175,7 +175,7 @@ func (s *Store) Has(gtids string) (bool, error) {
 	return f != nil, err
 }
 
-func (s *Store) find(gtids string) (*tabletv1.ExtraFile, error) {
+func (s *Store) find(gtids string) (*tabletv1.ErrantFile, error) {
 	files, err := s.Files()
 	if err != nil {
 		return nil, err

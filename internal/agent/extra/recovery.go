@@ -256,7 +256,7 @@ func readPromotion(dir string) (local Primary, term uint64, ok bool, err error) 
 }
 
 // SaveTruncated compares a directory of copies with the binlogs of the restarted server. It saves the truncated transactions that the primary lacks and then removes the copies. If the server has been promoted since, its state at the promotion is used instead of the primary's.
-func (s *Store) SaveTruncated(ctx context.Context, logs Binlogs, dir string, primary Primary, cause Cause) (saved *tabletv1.ExtraFile, err error) {
+func (s *Store) SaveTruncated(ctx context.Context, logs Binlogs, dir string, primary Primary, cause Cause) (saved *tabletv1.ErrantFile, err error) {
 	local, term, ok, err := readPromotion(dir)
 	if err != nil {
 		return nil, err

@@ -154,7 +154,7 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 // sameMovement reports whether a stream can keep running after its movement record changed from a to b. It cannot if, for example, a new workflow has reused the name of a canceled one.
 func sameMovement(a, b *reshardv1.Movement) bool {
 	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
-		return &reshardv1.Movement{Leg: m.Leg, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
+		return &reshardv1.Movement{Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
 	}
 	return proto.Equal(spec(a), spec(b))
 }
@@ -201,7 +201,7 @@ func isPermanent(err error) bool {
 
 // run runs the stream until ctx is done, restarting it with backoff after errors.
 func (s *stream) run(ctx context.Context) {
-	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetLeg())
+	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetGeneration())
 	log.Info("stream_begun", "targets", len(s.movement.GetTargets()))
 	delay := minRetryDelay
 	for {

@@ -20,7 +20,7 @@ func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 	}
 	movement := func(edit func(*reshardv1.Movement)) []*reshardv1.Movement {
 		m := &reshardv1.Movement{
-			Workflow: proto.String("shop.x"), Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(),
+			Workflow: proto.String("shop.x"), Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(),
 			Sources: []*reshardv1.MovementEnd{end("0")}, Targets: []*reshardv1.MovementEnd{end("-80"), end("80-")}, Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
 		}
 		edit(m)
@@ -31,7 +31,7 @@ func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 		wantRestart bool
 	}{
 		"unchanged":      {func(*reshardv1.Movement) {}, false},
-		"another speed":  {func(m *reshardv1.Movement) { m.FullSpeed = proto.Bool(true) }, false},
+		"another speed":  {func(m *reshardv1.Movement) { m.NoThrottle = proto.Bool(true) }, false},
 		"another target": {func(m *reshardv1.Movement) { m.Targets[1] = end("80-c0") }, true},
 		"another source": {func(m *reshardv1.Movement) { m.Sources = append(m.Sources, end("1")) }, true},
 		"another table":  {func(m *reshardv1.Movement) { m.Tables[0].Name = proto.String("u") }, true},

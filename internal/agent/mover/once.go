@@ -55,7 +55,7 @@ func (s *stream) runOnce(ctx context.Context) error {
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	throttler := &throttler{stream: s, conn: source}
-	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy, throttler.throttleBacklog; s.movement.GetFullSpeed() {
+	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy, throttler.throttleBacklog; s.movement.GetNoThrottle() {
 		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
 	}
 	defer func() {
@@ -151,7 +151,7 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 	g, ctx := errgroup.WithContext(ctx)
 	var sourceMu sync.Mutex
 	for i, to := range s.movement.GetTargets() {
-		if len(to.GetMade()) == 0 || len(into[i]) == 0 || into[i][0] != s.source {
+		if len(to.GetCreatedTables()) == 0 || len(into[i]) == 0 || into[i][0] != s.source {
 			continue
 		}
 		g.Go(func() error {
@@ -164,7 +164,7 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 				return err
 			}
 			sourceMu.Lock()
-			clauses, err := index.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetMade())
+			clauses, err := index.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetCreatedTables())
 			sourceMu.Unlock()
 			if err == nil {
 				err = index.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)

@@ -231,7 +231,7 @@ func (m *Streamer) dropOrphanedStreams(ctx context.Context, conn *client.Conn) e
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
-		if err == nil && current.GetLeg() <= generation {
+		if err == nil && current.GetGeneration() <= generation {
 			continue
 		}
 		if err := apply.DropStream(ctx, conn, id); err != nil {
@@ -249,10 +249,10 @@ func (m *Streamer) runPendingCleanups(ctx context.Context, conn *client.Conn, in
 		return err
 	}
 	for _, mv := range list {
-		if mv.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+		if mv.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			continue
 		}
-		for _, d := range mv.GetDebts() {
+		for _, d := range mv.GetPendingCleanups() {
 			if !m.isLocalCleanup(d) || (len(d.GetIndex()) > 0) != indexes {
 				continue
 			}
@@ -274,19 +274,19 @@ func (m *Streamer) reasonToKeepTables(ctx context.Context, list []*reshardv1.Mov
 		return "the shard is serving", nil
 	}
 	for _, other := range list {
-		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			return "workflow " + other.GetWorkflow() + " is moving the tables", nil
 		}
 	}
 	return "", nil
 }
 
-func (m *Streamer) isLocalCleanup(d *reshardv1.Debt) bool {
+func (m *Streamer) isLocalCleanup(d *reshardv1.PendingCleanup) bool {
 	return d.GetKeyspace() == m.cfg.Keyspace && d.GetShard() == m.cfg.Shard
 }
 
 // runPendingCleanup removes the streams first, so that they cannot refill the tables. It then removes the tables, builds the deferred indexes of those that remain, and clears the pending cleanup.
-func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement, d *reshardv1.Debt) error {
+func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement, d *reshardv1.PendingCleanup) error {
 	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {
 		return err
@@ -338,7 +338,7 @@ func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, lis
 }
 
 // splitByCreateTime divides the tables to drop into those that existed when the cleanup was recorded and those created later, according to information_schema.
-func splitByCreateTime(ctx context.Context, conn *client.Conn, d *reshardv1.Debt) (older, newer []string, err error) {
+func splitByCreateTime(ctx context.Context, conn *client.Conn, d *reshardv1.PendingCleanup) (older, newer []string, err error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, UNIX_TIMESTAMP(create_time) <= "+strconv.FormatInt(d.GetSince().GetSeconds(), 10)+
 		" FROM information_schema.tables WHERE table_schema = "+value.String(d.GetDatabase()))
 	if err != nil {

@@ -86,7 +86,7 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.progress
-	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Leg: m.Leg, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, NeverHeals: proto.Bool(isPermanent(t.err))}
+	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Generation: m.Generation, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, ErrorPermanent: proto.Bool(isPermanent(t.err))}
 	if t.err != nil {
 		out.Error = proto.String(t.err.Error())
 	}

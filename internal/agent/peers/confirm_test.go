@@ -20,11 +20,11 @@ import (
 // fakeAgent responds like an agent of this release, or of release 0.1 if confirm is nil.
 type fakeAgent struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
-	confirm func() (*tabletv1.ConfirmReignResponse, error)
+	confirm func() (*tabletv1.ConfirmLeadershipResponse, error)
 	status  *tabletv1.FullStatus
 }
 
-func (a *fakeAgent) ConfirmReign(context.Context, *connect.Request[tabletv1.ConfirmReignRequest]) (*connect.Response[tabletv1.ConfirmReignResponse], error) {
+func (a *fakeAgent) ConfirmLeadership(context.Context, *connect.Request[tabletv1.ConfirmLeadershipRequest]) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
 	answer, err := a.confirm()
 	return connect.NewResponse(answer), err
 }
@@ -43,9 +43,9 @@ func TestRequestGrant(t *testing.T) {
 		change(st)
 		return &fakeAgent{status: st}
 	}
-	responding := func(answer *tabletv1.ConfirmReignResponse, err error) *fakeAgent {
+	responding := func(answer *tabletv1.ConfirmLeadershipResponse, err error) *fakeAgent {
 		a := replicating(func(*tabletv1.FullStatus) {})
-		a.confirm = func() (*tabletv1.ConfirmReignResponse, error) { return answer, err }
+		a.confirm = func() (*tabletv1.ConfirmLeadershipResponse, error) { return answer, err }
 		return a
 	}
 	for name, tt := range map[string]struct {
@@ -53,8 +53,8 @@ func TestRequestGrant(t *testing.T) {
 		confirms, inferred, bad bool
 		newer                   uint64
 	}{
-		"yes":                                   {agent: responding(&tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, nil), confirms: true},
-		"no":                                    {agent: responding(&tabletv1.ConfirmReignResponse{Refusal: proto.String("no")}, nil)},
+		"yes":                                   {agent: responding(&tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, nil), confirms: true},
+		"no":                                    {agent: responding(&tabletv1.ConfirmLeadershipResponse{Refusal: proto.String("no")}, nil)},
 		"an error":                              {agent: responding(nil, connect.NewError(connect.CodeInternal, errors.New("its disk is full"))), bad: true},
 		"older: replicates from this server":    {agent: replicating(func(*tabletv1.FullStatus) {}), confirms: true, inferred: true},
 		"older: a newer term":                   {agent: replicating(func(s *tabletv1.FullStatus) { s.Term = proto.Uint64(8) }), inferred: true, newer: 8},

@@ -120,9 +120,9 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 	if err != nil {
 		s.Unknowns["extra"] = err.Error()
 	} else {
-		s.Extra = &tabletv1.ExtraStatus{Files: proto.Uint32(uint32(saved.Files))}
+		s.Errant = &tabletv1.ErrantStatus{Files: proto.Uint32(uint32(saved.Files))}
 		if saved.Files > 0 {
-			s.Extra.Newest = &saved.Newest
+			s.Errant.Newest = &saved.Newest
 		} else {
 			s.Unknowns["extra.newest"] = "no errant transactions have been saved on this tablet"
 		}
@@ -278,7 +278,7 @@ func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error
 }
 
 // logSaved logs that errant transactions were saved.
-func (r *Rejoin) logSaved(f *tabletv1.ExtraFile) {
+func (r *Rejoin) logSaved(f *tabletv1.ErrantFile) {
 	r.cfg.Log.Warn("transactions_saved", "gtids", f.GetGtids(), "transactions", f.GetTransactions(), "path", f.GetPath(), "reason", f.GetReason())
 }
 

@@ -35,8 +35,8 @@ func TestReport(t *testing.T) {
 		t.Helper()
 		s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
 		r.Report(s)
-		if s.Extra == nil || s.Extra.GetFiles() != number || s.Extra.GetNewest() != newest || (s.Unknowns["extra.newest"] == "") != (number > 0) {
-			t.Errorf("%s: %v, %v", what, s.Extra, s.Unknowns)
+		if s.Errant == nil || s.Errant.GetFiles() != number || s.Errant.GetNewest() != newest || (s.Unknowns["extra.newest"] == "") != (number > 0) {
+			t.Errorf("%s: %v, %v", what, s.Errant, s.Unknowns)
 		}
 	}
 	report("files saved by a previous agent", 2, newer)
@@ -44,7 +44,7 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	report("before the cache is refreshed", 2, newer)
-	if _, err := r.ListExtra(context.Background(), connect.NewRequest(&tabletv1.ListExtraRequest{})); err != nil {
+	if _, err := r.ListErrant(context.Background(), connect.NewRequest(&tabletv1.ListErrantRequest{})); err != nil {
 		t.Fatal(err)
 	}
 	report("removed", 0, "")
@@ -55,8 +55,8 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
-	if r.Report(s); s.Extra != nil || s.Unknowns["extra"] == "" {
-		t.Errorf("an unreadable directory is reported as %v", s.Extra)
+	if r.Report(s); s.Errant != nil || s.Unknowns["extra"] == "" {
+		t.Errorf("an unreadable directory is reported as %v", s.Errant)
 	}
 }
 

@@ -48,8 +48,8 @@ func (r *Rejoin) checkRequest(ctx context.Context, term uint64) (Primary, error)
 	return p, nil
 }
 
-// SaveExtra writes the server's errant transactions to a file.
-func (r *Rejoin) SaveExtra(ctx context.Context, req *connect.Request[tabletv1.SaveExtraRequest]) (*connect.Response[tabletv1.SaveExtraResponse], error) {
+// SaveErrant writes the server's errant transactions to a file.
+func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.SaveErrantRequest]) (*connect.Response[tabletv1.SaveErrantResponse], error) {
 	p, err := r.checkRequest(ctx, req.Msg.GetTerm())
 	if err != nil {
 		return nil, err
@@ -60,8 +60,8 @@ func (r *Rejoin) SaveExtra(ctx context.Context, req *connect.Request[tabletv1.Sa
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	out := &tabletv1.SaveExtraResponse{
-		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()), Extra: proto.String(c.found.String()),
+	out := &tabletv1.SaveErrantResponse{
+		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()), Errant: proto.String(c.found.String()),
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -76,17 +76,17 @@ func (r *Rejoin) SaveExtra(ctx context.Context, req *connect.Request[tabletv1.Sa
 	return connect.NewResponse(out), nil
 }
 
-// ListExtra lists the errant transaction files.
-func (r *Rejoin) ListExtra(context.Context, *connect.Request[tabletv1.ListExtraRequest]) (*connect.Response[tabletv1.ListExtraResponse], error) {
+// ListErrant lists the errant transaction files.
+func (r *Rejoin) ListErrant(context.Context, *connect.Request[tabletv1.ListErrantRequest]) (*connect.Response[tabletv1.ListErrantResponse], error) {
 	files, err := r.store.Files()
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInternal, err)
 	}
-	return connect.NewResponse(&tabletv1.ListExtraResponse{Files: files}), nil
+	return connect.NewResponse(&tabletv1.ListErrantResponse{Files: files}), nil
 }
 
-// ReadExtra reads a chunk of an errant transaction file.
-func (r *Rejoin) ReadExtra(_ context.Context, req *connect.Request[tabletv1.ReadExtraRequest]) (*connect.Response[tabletv1.ReadExtraResponse], error) {
+// ReadErrant reads a chunk of an errant transaction file.
+func (r *Rejoin) ReadErrant(_ context.Context, req *connect.Request[tabletv1.ReadErrantRequest]) (*connect.Response[tabletv1.ReadErrantResponse], error) {
 	data, err := r.store.Read(req.Msg.GetName(), int64(req.Msg.GetOffset()))
 	if errors.Is(err, extra.ErrNotFound) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
@@ -94,7 +94,7 @@ func (r *Rejoin) ReadExtra(_ context.Context, req *connect.Request[tabletv1.Read
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInternal, err)
 	}
-	return connect.NewResponse(&tabletv1.ReadExtraResponse{Data: data}), nil
+	return connect.NewResponse(&tabletv1.ReadErrantResponse{Data: data}), nil
 }
 
 // Clone starts cloning another tablet's data.
@@ -153,12 +153,12 @@ func (r *Rejoin) InstallClone(ctx context.Context, req *connect.Request[tabletv1
 	}
 	// Skip the check on a repeated call, when the server may already have the cloned data.
 	st := r.clones.Status()
-	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY && !req.Msg.GetDiscardExtra() {
+	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY && !req.Msg.GetDiscardErrant() {
 		if err := r.checkErrantSaved(ctx, p); err != nil {
 			return nil, err
 		}
 	}
-	if err := r.clones.Install(req.Msg.GetId(), req.Msg.GetDiscardExtra()); err != nil {
+	if err := r.clones.Install(req.Msg.GetId(), req.Msg.GetDiscardErrant()); err != nil {
 		return nil, failedPrecondition(err)
 	}
 	r.cfg.Tablet.TriggerReconcile()

@@ -76,12 +76,12 @@ func UnmetPosition(stored string, current Progress) *string {
 // ReportRequiredPosition adds the server's unmet required position to a status.
 func ReportRequiredPosition(store PositionStore, s *tabletv1.FullStatus) {
 	stored, _ := store.RequiredPosition()
-	s.Replication.Emptied = new(store.DataLost())
+	s.Replication.DataLost = new(store.DataLost())
 	current := Progress{Received: s.Replication.Received, Applied: s.Replication.Applied}
 	if s.Replication.Configured != nil && !s.Replication.GetConfigured() {
 		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
-	if s.Replication.Owed = UnmetPosition(stored, current); s.Replication.Owed == nil {
+	if s.Replication.RequiredPosition = UnmetPosition(stored, current); s.Replication.RequiredPosition == nil {
 		s.Unknowns["replication.owed"] = "the previously received position is unknown because the server was restarted or has a new data directory"
 	}
 }

@@ -305,7 +305,7 @@ func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 	}
 	g.out.Server.StuckCommits = &stuck
 	if ss := g.out.SemiSync; ss != nil {
-		ss.Awaited = &awaited
+		ss.WaitingForAck = &awaited
 	}
 	if p := g.out.Replication; p.GetConfigured() {
 		p.ApplierBlocked = &blocked

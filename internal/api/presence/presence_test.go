@@ -20,7 +20,7 @@ func TestEveryFieldHasPresence(t *testing.T) {
 		&tabletv1.FullStatus{}, &tabletv1.GetFullStatusResponse{}, &tabletv1.WatchStatusResponse{},
 		&topov1.Keyspace{}, &topov1.Shard{}, &topov1.Tablet{}, &topov1.Reparent{}, &topov1.Lease{},
 		&orchv1.ControlNode{},
-		&tabletv1.ConfirmReignResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{}, &tabletv1.DemoteResponse{},
+		&tabletv1.ConfirmLeadershipResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{}, &tabletv1.DemoteResponse{},
 	} {
 		// The unknowns map is exempt. It only explains why other fields are unset, and a missing entry means that no reason was given.
 		for _, p := range presence.Problems(m, "pelorus.tablet.v1.FullStatus.unknowns") {

@@ -21,14 +21,14 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 		Args:    console.NoArgs,
 		Long:    "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if any orphan remains or a shard could not\nbe checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.FindLeftovers, &controlv1.FindLeftoversRequest{Remove: &fix})
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.FindOrphans, &controlv1.FindOrphansRequest{Remove: &fix})
 			if err != nil {
 				return err
 			}
 			remaining := len(res.GetUnknown()) > 0
 			var rows [][]string
-			for _, l := range res.GetLeftovers() {
-				action := l.GetCure()
+			for _, l := range res.GetOrphans() {
+				action := l.GetHint()
 				switch {
 				case l.GetRemoved():
 					action = "removed"
@@ -36,7 +36,7 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 					action = "not removed: " + l.GetError()
 				}
 				remaining = remaining || !l.GetRemoved()
-				rows = append(rows, []string{l.GetWhere(), l.GetKind(), l.GetWhat(), action})
+				rows = append(rows, []string{l.GetLocation(), l.GetKind(), l.GetDescription(), action})
 			}
 			switch {
 			case a.JSON:

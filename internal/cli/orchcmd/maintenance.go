@@ -39,7 +39,7 @@ func (a *opsCommands) maintenanceStart() *cobra.Command {
 			case (until == "") == (duration == 0):
 				return console.Usagef("exactly one of --for and --until is required")
 			case duration != 0:
-				req.Lasts = durationpb.New(duration)
+				req.Duration = durationpb.New(duration)
 			default:
 				at, err := time.Parse(time.RFC3339, until)
 				if err != nil {

@@ -185,15 +185,15 @@ func (a *opsCommands) printFindings(res *controlv1.ListFindingsResponse, all boo
 			fmt.Fprintln(a.Out)
 		}
 		fmt.Fprintf(a.Out, "%s/%s: %s\n", s.GetKeyspace(), s.GetShard(), summarizeFindings(s))
-		if s.GetElsewhere() != "" {
-			fmt.Fprintf(a.Out, "  this node only observes: %s\n", s.GetElsewhere())
+		if s.GetStandbyReason() != "" {
+			fmt.Fprintf(a.Out, "  this node only observes: %s\n", s.GetStandbyReason())
 		}
 		if s.GetRunning() != "" {
 			fmt.Fprintf(a.Out, "  in progress: %s\n", s.GetRunning())
 		}
 		unclear := map[string][]string{}
 		for _, f := range s.GetFindings() {
-			if f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR && !all {
+			if f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN && !all {
 				key := describeMissingFacts(f)
 				unclear[key] = append(unclear[key], f.GetCode())
 				continue
@@ -223,19 +223,19 @@ func describeMissingFacts(f *controlv1.ShardFinding) string {
 		out = append(out, "facts about "+subject+" are missing ("+why[subject]+")")
 	}
 	if len(out) == 0 {
-		return f.GetWhy()
+		return f.GetReason()
 	}
 	return strings.Join(out, ", ")
 }
 
 // summarizeFindings returns a one-line summary of a shard's findings.
 func summarizeFindings(s *controlv1.ShardFindings) string {
-	if s.GetLookedAt() == nil {
+	if s.GetAnalyzedAt() == nil {
 		return "not analyzed yet"
 	}
 	certain, unclear := 0, 0
 	for _, f := range s.GetFindings() {
-		if f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR {
+		if f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN {
 			unclear++
 		} else {
 			certain++
@@ -256,16 +256,16 @@ func (a *opsCommands) printFinding(f *controlv1.ShardFinding) error {
 	if about == "" {
 		about = "the shard"
 	}
-	fmt.Fprintf(a.Out, "\n  %s, %s: %s\n", f.GetCode(), about, f.GetSays())
-	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(console.FormatEnum(f.GetVerdict().String(), "VERDICT_"), "_", " "), f.GetWhy())
+	fmt.Fprintf(a.Out, "\n  %s, %s: %s\n", f.GetCode(), about, f.GetDescription())
+	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(console.FormatEnum(f.GetStatus().String(), "VERDICT_"), "_", " "), f.GetReason())
 	switch {
-	case f.GetCure() == "":
-	case f.GetBegins():
-		fmt.Fprintf(a.Out, "    %s is starting\n", f.GetCure())
-	case f.GetRuling() != "" && f.GetRuling() != f.GetWhy():
-		fmt.Fprintf(a.Out, "    %s not started: %s\n", f.GetCure(), f.GetRuling())
+	case f.GetAction() == "":
+	case f.GetStarts():
+		fmt.Fprintf(a.Out, "    %s is starting\n", f.GetAction())
+	case f.GetBlockedReason() != "" && f.GetBlockedReason() != f.GetReason():
+		fmt.Fprintf(a.Out, "    %s not started: %s\n", f.GetAction(), f.GetBlockedReason())
 	default:
-		fmt.Fprintf(a.Out, "    %s not started\n", f.GetCure())
+		fmt.Fprintf(a.Out, "    %s not started\n", f.GetAction())
 	}
 	for _, known := range []bool{false, true} {
 		for _, u := range f.GetFacts() {

@@ -42,11 +42,11 @@ func respond[Res any](f *fakeOrchestrator, req proto.Message, res *Res) (*connec
 
 func sampleRecoveries() []*controlv1.Recovery {
 	return []*controlv1.Recovery{
-		{Id: proto.String("shop.rejoin-2"), Cure: proto.String("rejoin"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
-			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(time.Hour)), Times: proto.Uint32(3), Reason: proto.String("keyspace shop is in observe mode (set by ann)")},
-		{Id: proto.String("shop.emergency-reparent-1"), Cure: proto.String("emergency_reparent"), Title: proto.String("replace the primary of shop/-80"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
+		{Id: proto.String("shop.rejoin-2"), Action: proto.String("rejoin"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
+			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(time.Hour)), DeclineCount: proto.Uint32(3), Reason: proto.String("keyspace shop is in observe mode (set by ann)")},
+		{Id: proto.String("shop.emergency-reparent-1"), Action: proto.String("emergency_reparent"), Title: proto.String("replace the primary of shop/-80"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
 			Term: proto.Uint64(7), State: workflowv1.State_STATE_FAILED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(1500 * time.Millisecond)),
-			Reason: proto.String("no replica answers"), CreatedBy: proto.String("orchestrator on c1"), Node: proto.String("c1"), Cleared: proto.Bool(true)},
+			Reason: proto.String("no replica answers"), CreatedBy: proto.String("orchestrator on c1"), Node: proto.String("c1"), Acknowledged: proto.Bool(true)},
 	}
 }
 
@@ -59,29 +59,29 @@ func (f *fakeOrchestrator) GetRecovery(_ context.Context, r *connect.Request[con
 	return respond(f, r.Msg, &controlv1.GetRecoveryResponse{Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"}})
 }
 
-func (f *fakeOrchestrator) AllowRecovery(_ context.Context, r *connect.Request[controlv1.AllowRecoveryRequest]) (*connect.Response[controlv1.AllowRecoveryResponse], error) {
-	c := &orchv1.Clearance{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
-	return respond(f, r.Msg, &controlv1.AllowRecoveryResponse{Clearance: c, Recoveries: sampleRecoveries()[1:]})
+func (f *fakeOrchestrator) AcknowledgeRecovery(_ context.Context, r *connect.Request[controlv1.AcknowledgeRecoveryRequest]) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
+	c := &orchv1.Acknowledgement{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
+	return respond(f, r.Msg, &controlv1.AcknowledgeRecoveryResponse{Acknowledgement: c, Recoveries: sampleRecoveries()[1:]})
 }
 
 func (f *fakeOrchestrator) ListFindings(_ context.Context, r *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
 	s := &controlv1.ShardFindings{
-		Keyspace: proto.String("shop"), Shard: proto.String("-80"), LookedAt: timestamppb.New(noon), Elsewhere: proto.String("c2 acts on it"), Running: proto.String("shop.set-type-1"),
+		Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: timestamppb.New(noon), StandbyReason: proto.String("c2 acts on it"), Running: proto.String("shop.set-type-1"),
 		Findings: []*controlv1.ShardFinding{
-			{Code: proto.String("primary_server_dead"), Says: proto.String("the primary's server is dead, its agent says so"), Verdict: controlv1.Verdict_VERDICT_HELD_BACK.Enum(), Why: proto.String("something comes first"),
-				Cure: proto.String("emergency_reparent"), Ruling: proto.String("something comes first"), Begins: proto.Bool(false),
+			{Code: proto.String("primary_server_dead"), Description: proto.String("the primary's server is dead, its agent says so"), Status: controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(), Reason: proto.String("something comes first"),
+				Action: proto.String("emergency_reparent"), BlockedReason: proto.String("something comes first"), Starts: proto.Bool(false),
 				Facts: []*controlv1.UsedFact{
 					{Subject: proto.String("zone1-101"), Name: proto.String("server.running"), Known: proto.Bool(true), Text: proto.String("false (zone1-101 at 12:00:00.000)")},
 					{Subject: proto.String("zone1-102"), Name: proto.String("replication.silent_for"), Known: proto.Bool(false), Text: proto.String("unknown: never reported (zone1-102)")},
 				}},
-			{Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"), Says: proto.String("its type is another"), Verdict: controlv1.Verdict_VERDICT_REPAIR.Enum(), Why: proto.String("all is known"),
-				Cure: proto.String("set_type"), Ruling: proto.String("shard shop/-80 is frozen"), Begins: proto.Bool(false)},
-			{Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"), Says: proto.String("it is of an older term"), Verdict: controlv1.Verdict_VERDICT_UNCLEAR.Enum(), Why: proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
+			{Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"), Description: proto.String("its type is another"), Status: controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("all is known"),
+				Action: proto.String("set_type"), BlockedReason: proto.String("shard shop/-80 is frozen"), Starts: proto.Bool(false)},
+			{Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"), Description: proto.String("it is of an older term"), Status: controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum(), Reason: proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
 				{Subject: proto.String("zone1-103"), Name: proto.String("fenced"), Known: proto.Bool(false), Text: proto.String("unknown: unreachable: connection refused")},
 			}},
 		},
 	}
-	healthy := &controlv1.ShardFindings{Keyspace: proto.String("shop"), Shard: proto.String("80-"), LookedAt: timestamppb.New(noon)}
+	healthy := &controlv1.ShardFindings{Keyspace: proto.String("shop"), Shard: proto.String("80-"), AnalyzedAt: timestamppb.New(noon)}
 	return respond(f, r.Msg, &controlv1.ListFindingsResponse{Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, healthy}})
 }
 
@@ -217,17 +217,17 @@ func TestOrchestratorRequests(t *testing.T) {
 		want proto.Message
 	}{
 		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --cure rejoin", &controlv1.ListRecoveriesRequest{
-			Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Cure: proto.String("rejoin"), Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
+			Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"), Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
 		{"recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum()}},
 		{"recovery list", &controlv1.ListRecoveriesRequest{}},
-		{"recovery allow shop.x", &controlv1.AllowRecoveryRequest{Id: proto.String("shop.x"), By: proto.String("ann")}},
-		{"recovery allow shop/-80", &controlv1.AllowRecoveryRequest{Keyspace: shop, Shard: shard, By: proto.String("ann")}},
+		{"recovery allow shop.x", &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: proto.String("ann")}},
+		{"recovery allow shop/-80", &controlv1.AcknowledgeRecoveryRequest{Keyspace: shop, Shard: shard, By: proto.String("ann")}},
 		{"orchestrator mode observe", &controlv1.SetModeRequest{Scope: &orchv1.Scope{}, Observe: proto.Bool(true), By: proto.String("ann")}},
 		{"orchestrator mode act shop", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop}, Observe: proto.Bool(false), By: proto.String("ann")}},
 		{"orchestrator mode inherit --keyspace shop --shard -80", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
 		{"orchestrator analyse", &controlv1.ListFindingsRequest{}},
 		{"maintenance start shop --for 90m --reason disks", &controlv1.StartMaintenanceRequest{
-			Scope: &orchv1.Scope{Keyspace: shop}, Lasts: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false), Owner: proto.String("ann"), Reason: proto.String("disks")}},
+			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false), Owner: proto.String("ann"), Reason: proto.String("disks")}},
 		{"maintenance start --until 2026-11-21T12:00:00Z --owner bob --freeze", &controlv1.StartMaintenanceRequest{
 			Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true), Owner: proto.String("bob"), Reason: proto.String("")}},
 		{"maintenance end m1", &controlv1.EndMaintenanceRequest{Id: proto.String("m1"), By: proto.String("ann")}},

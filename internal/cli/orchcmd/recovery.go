@@ -33,7 +33,7 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Cure: console.FlagIfSet(cmd, "cure", action)}
+			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Action: console.FlagIfSet(cmd, "cure", action)}
 			if req.Since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
@@ -68,11 +68,11 @@ func (a *opsCommands) recoveryTable(list []*controlv1.Recovery) error {
 	var rows [][]string
 	for _, r := range list {
 		state := workflow.StateName(r.GetState())
-		if r.GetCleared() {
+		if r.GetAcknowledged() {
 			state += ", acknowledged"
 		}
 		rows = append(rows, []string{
-			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetCure(), r.GetTablet(), state, console.FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
+			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetAction(), r.GetTablet(), state, console.FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
 		})
 	}
 	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON"}, rows)
@@ -83,7 +83,7 @@ func recoveryReason(r *controlv1.Recovery) string {
 	if r.GetState() != workflowv1.State_STATE_DECLINED || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return r.GetReason()
 	}
-	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), console.Pluralize(int(r.GetTimes()), "time"), console.FormatTime(r.GetEndedAt()))
+	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), console.Pluralize(int(r.GetDeclineCount()), "time"), console.FormatTime(r.GetEndedAt()))
 }
 
 // recoveryDuration formats the duration of a recovery. It returns "" if the recovery is still running or was declined.
@@ -116,7 +116,7 @@ func (a *opsCommands) recoveryShow() *cobra.Command {
 func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	r, w := res.GetRecovery(), res.GetWorkflow()
 	state := workflow.StateName(r.GetState())
-	if r.GetCleared() {
+	if r.GetAcknowledged() {
 		state += "; acknowledged"
 	}
 	a.printField("recovery", r.GetId())
@@ -124,7 +124,7 @@ func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	a.printField("shard", fmt.Sprintf("%s/%s, term %d", r.GetKeyspace(), r.GetShard(), r.GetTerm()))
 	a.printField("tablet", r.GetTablet())
 	a.printField("cause", r.GetCause())
-	a.printField("action", r.GetCure())
+	a.printField("action", r.GetAction())
 	a.printField("state", state)
 	a.printField("reason", recoveryReason(r))
 	a.printField("started", timeAndActor(console.FormatTime(r.GetBeganAt()), r.GetCreatedBy()))
@@ -155,7 +155,7 @@ func (a *opsCommands) recoveryAllow() *cobra.Command {
 		Args:    console.ExactArgs("ID|KEYSPACE/SHARD"),
 		Long:    "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.AllowRecoveryRequest{By: proto.String(console.CurrentUser())}
+			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(console.CurrentUser())}
 			if strings.Contains(args[0], "/") {
 				keyspace, shard, err := console.SplitShard(args[0])
 				if err != nil {
@@ -165,11 +165,11 @@ func (a *opsCommands) recoveryAllow() *cobra.Command {
 			} else {
 				req.Id = &args[0]
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.AllowRecovery, req)
+			res, err := console.Call(cmd.Context(), a.Console, a.Control().Orchestrator.AcknowledgeRecovery, req)
 			if err != nil {
 				return err
 			}
-			c := res.GetClearance()
+			c := res.GetAcknowledgement()
 			return a.PrintOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s", c.GetKeyspace(), c.GetShard(), console.Pluralize(len(res.GetRecoveries()), "failure"))
 		},
 	}

@@ -61,7 +61,7 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 			if source == "" || query == "" || into == "" {
 				return console.Usagef("--source, --query and --into are required")
 			}
-			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()), FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority}
+			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()), NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
 			if err != nil {
 				return err
@@ -123,7 +123,7 @@ func (a *opsCommands) reshardCreate() *cobra.Command {
 				return console.Usagef("--source-shards and --target-shards are required")
 			}
 			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
 			if err != nil {
 				return err
@@ -168,7 +168,7 @@ func (a *opsCommands) moveTablesCreate() *cobra.Command {
 				return console.Usagef("exactly one of --tables and --all-tables is required")
 			}
 			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(console.CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, FullSpeed: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
 			res, err := console.Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
 			if err != nil {
 				return err
@@ -290,7 +290,7 @@ func (a *opsCommands) reshardShow() *cobra.Command {
 				_, err = fmt.Fprintln(a.Out, "\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
 				return err
 			}
-			for _, d := range res.GetMovement().GetDebts() {
+			for _, d := range res.GetMovement().GetPendingCleanups() {
 				if len(d.GetIndex()) > 0 {
 					fmt.Fprintf(a.Out, "pending on %s/%s: its agent will build the missing indexes of the kept tables %v\n", d.GetKeyspace(), d.GetShard(), d.GetIndex())
 					continue

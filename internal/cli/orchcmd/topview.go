@@ -195,7 +195,9 @@ func (s *topSnapshot) findingsSummary(sh *controlv1.ShardStatus) (findings, inPr
 	}
 	for _, f := range s.findings.GetShards() {
 		if f.GetKeyspace() == sh.GetKeyspace() && f.GetShard() == sh.GetName() {
-			confirmed := slices.DeleteFunc(slices.Clone(f.GetFindings()), func(f *controlv1.ShardFinding) bool { return f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR })
+			confirmed := slices.DeleteFunc(slices.Clone(f.GetFindings()), func(f *controlv1.ShardFinding) bool {
+				return f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN
+			})
 			findings = fmt.Sprint(len(confirmed))
 			if unclear := len(f.GetFindings()) - len(confirmed); unclear > 0 {
 				findings += fmt.Sprintf(" + %d unclear", unclear)
@@ -211,14 +213,14 @@ func (s *topSnapshot) findingLines() []string {
 	var rows [][]string
 	for _, sh := range s.findings.GetShards() {
 		for _, f := range sh.GetFindings() {
-			if f.GetVerdict() == controlv1.Verdict_VERDICT_UNCLEAR {
+			if f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN {
 				continue
 			}
-			next := f.GetRuling()
-			if f.GetBegins() {
-				next = f.GetCure() + " is starting"
+			next := f.GetBlockedReason()
+			if f.GetStarts() {
+				next = f.GetAction() + " is starting"
 			}
-			rows = append(rows, []string{sh.GetKeyspace() + "/" + sh.GetShard(), f.GetTablet(), f.GetCode(), f.GetSays(), next})
+			rows = append(rows, []string{sh.GetKeyspace() + "/" + sh.GetShard(), f.GetTablet(), f.GetCode(), f.GetDescription(), next})
 		}
 	}
 	if len(rows) == 0 {

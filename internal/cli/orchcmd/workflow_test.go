@@ -59,7 +59,7 @@ func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflow
 		Owner: &workflowv1.Owner{Name: proto.String("n1"), Token: proto.Int64(7)},
 		Operation: &workflowv1.Operation{Name: proto.String("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
 			Name: proto.String("copy"), Changes: proto.String("tables on the targets"), State: step.Enum(), Attempts: proto.Uint32(1), Took: durationpb.New(1500 * time.Millisecond),
-			Parts: []*workflowv1.Part{{Target: proto.String("zone1-101"), Detail: proto.String("create t"), Took: durationpb.New(time.Second)}},
+			Parts: []*workflowv1.UpgradeComponent{{Target: proto.String("zone1-101"), Detail: proto.String("create t"), Took: durationpb.New(time.Second)}},
 		}}},
 		Evidence: &workflowv1.Evidence{
 			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"), Decision: proto.String("replaced"), Unknown: []string{"zone1-103: never reported"},

@@ -43,9 +43,9 @@ func (s OrchestratorService) ListFindings(ctx context.Context, req *connect.Requ
 }
 
 func shardFindingsToProto(keyspace, shard string, v loop.View) *controlv1.ShardFindings {
-	out := &controlv1.ShardFindings{Keyspace: &keyspace, Shard: &shard, LookedAt: timestampOrNil(v.At)}
+	out := &controlv1.ShardFindings{Keyspace: &keyspace, Shard: &shard, AnalyzedAt: timestampOrNil(v.At)}
 	if v.NotOwnerReason != "" {
-		out.Elsewhere = &v.NotOwnerReason
+		out.StandbyReason = &v.NotOwnerReason
 	}
 	if id, ok := v.Input.History.Running.Get(); ok && !v.At.IsZero() {
 		out.Running = &id
@@ -58,14 +58,14 @@ func shardFindingsToProto(keyspace, shard string, v loop.View) *controlv1.ShardF
 
 func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 	out := &controlv1.ShardFinding{
-		Code: proto.String(string(d.Code)), Says: &d.Description, Verdict: findingStatusToProto(d.Status).Enum(), Why: &d.Reason, Since: timestampOrNil(d.Since),
-		Begins: &d.Decision.Run, Ruling: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
+		Code: proto.String(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(), Reason: &d.Reason, Since: timestampOrNil(d.Since),
+		Starts: &d.Decision.Run, BlockedReason: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
 	}
 	if d.Scope == analysis.TabletScope && d.Tablet != "" {
 		out.Tablet = &d.Tablet
 	}
 	if d.Action != analysis.NoRecovery {
-		out.Cure = proto.String(string(d.Action))
+		out.Action = proto.String(string(d.Action))
 	}
 	for _, u := range d.Facts {
 		out.Facts = append(out.Facts, usedFactToProto(u))
@@ -84,16 +84,16 @@ func usedFactToProto(u analysis.UsedFact) *controlv1.UsedFact {
 	return out
 }
 
-func findingStatusToProto(v analysis.Status) controlv1.Verdict {
+func findingStatusToProto(v analysis.Status) controlv1.FindingStatus {
 	switch v {
 	case analysis.Observed:
-		return controlv1.Verdict_VERDICT_OBSERVED
+		return controlv1.FindingStatus_FINDING_STATUS_OBSERVED
 	case analysis.Unconfirmed:
-		return controlv1.Verdict_VERDICT_UNCONFIRMED
+		return controlv1.FindingStatus_FINDING_STATUS_UNCONFIRMED
 	case analysis.Deferred:
-		return controlv1.Verdict_VERDICT_HELD_BACK
+		return controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED
 	case analysis.Repair:
-		return controlv1.Verdict_VERDICT_REPAIR
+		return controlv1.FindingStatus_FINDING_STATUS_REPAIR
 	}
-	return controlv1.Verdict_VERDICT_UNCLEAR
+	return controlv1.FindingStatus_FINDING_STATUS_UNKNOWN
 }

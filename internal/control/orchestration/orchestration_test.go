@@ -156,7 +156,7 @@ func TestListRecoveries(t *testing.T) {
 		{&controlv1.ListRecoveriesRequest{Since: timestamppb.New(b.now.Add(-150 * time.Minute))}, "shop.c shop.b shop.d"},
 		{&controlv1.ListRecoveriesRequest{Outcome: run}, "shop.b shop.a shop.d"},
 		{&controlv1.ListRecoveriesRequest{Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}, "shop.c"},
-		{&controlv1.ListRecoveriesRequest{Cure: proto.String("rejoin")}, ""},
+		{&controlv1.ListRecoveriesRequest{Action: proto.String("rejoin")}, ""},
 	}
 	for _, tt := range tests {
 		var got []string
@@ -169,15 +169,15 @@ func TestListRecoveries(t *testing.T) {
 	}
 	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: proto.String("-80")})
 	wantErrorCode(t, errcode.RecordMissing, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
-	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Cure: proto.String("failover")})
+	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Action: proto.String("failover")})
 	byID := map[string]*controlv1.Recovery{}
 	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{}).GetRecoveries() {
 		byID[r.GetId()] = r
 	}
-	if r := byID["shop.c"]; r.GetReason() != "frozen by ann" || r.GetCause() != "primary_server_dead" || r.Cleared != nil {
+	if r := byID["shop.c"]; r.GetReason() != "frozen by ann" || r.GetCause() != "primary_server_dead" || r.Acknowledged != nil {
 		t.Errorf("declined: %v", r)
 	}
-	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Cleared == nil || r.GetCleared() || r.GetNode() != "c2" {
+	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Acknowledged == nil || r.GetAcknowledged() || r.GetNode() != "c2" {
 		t.Errorf("failed: %v", r)
 	}
 	if r := byID["shop.a"]; r.GetReason() != "it is not open" {
@@ -197,28 +197,28 @@ func TestListRecoveries(t *testing.T) {
 func TestAllowRecovery(t *testing.T) {
 	b := newOrchFixture(t, nil)
 	by := proto.String("ann")
-	shard := func(name string) *controlv1.AllowRecoveryRequest {
-		return &controlv1.AllowRecoveryRequest{Keyspace: proto.String("shop"), Shard: &name, By: by}
+	shard := func(name string) *controlv1.AcknowledgeRecoveryRequest {
+		return &controlv1.AcknowledgeRecoveryRequest{Keyspace: proto.String("shop"), Shard: &name, By: by}
 	}
-	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
+	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("-80"))
 	b.put(t, "shop.a", "-80", stateFailed, -2*time.Hour, -time.Hour)
 	b.put(t, "shop.b", "-80", stateFailed, -time.Second, time.Second) // the writer's clock is ahead
 	b.put(t, "shop.c", "80-", stateDone, -time.Hour, -time.Hour)
-	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("80-"))
-	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.c"), By: by})
-	wantErrorCode(t, errcode.RecordMissing, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.x"), By: by})
-	wantErrorCode(t, errcode.RecordMissing, b.AllowRecovery, shard("c0-"))
-	wantErrorCode(t, errcode.PolicyInvalid, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a")})
-	got := mustCall(t, b.AllowRecovery, &controlv1.AllowRecoveryRequest{Id: proto.String("shop.a"), By: by})
-	if len(got.GetRecoveries()) != 2 || got.GetClearance().GetShard() != "-80" || got.GetClearance().GetBy() != "ann" {
+	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("80-"))
+	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.c"), By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery, shard("c0-"))
+	wantErrorCode(t, errcode.PolicyInvalid, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a")})
+	got := mustCall(t, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a"), By: by})
+	if len(got.GetRecoveries()) != 2 || got.GetAcknowledgement().GetShard() != "-80" || got.GetAcknowledgement().GetBy() != "ann" {
 		t.Errorf("%v", got)
 	}
 	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
-		if !r.GetCleared() {
+		if !r.GetAcknowledged() {
 			t.Errorf("%s is not acknowledged", r.GetId())
 		}
 	}
-	wantErrorCode(t, errcode.RefusedByState, b.AllowRecovery, shard("-80"))
+	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("-80"))
 }
 
 func TestModesAndMaintenance(t *testing.T) {
@@ -237,7 +237,7 @@ func TestModesAndMaintenance(t *testing.T) {
 	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by})
 
 	start := func(s *orchv1.Scope, change func(*controlv1.StartMaintenanceRequest)) *controlv1.StartMaintenanceRequest {
-		req := &controlv1.StartMaintenanceRequest{Scope: s, Lasts: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks")}
+		req := &controlv1.StartMaintenanceRequest{Scope: s, Duration: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks")}
 		if change != nil {
 			change(req)
 		}
@@ -245,15 +245,15 @@ func TestModesAndMaintenance(t *testing.T) {
 	}
 	first := mustCall(t, b.StartMaintenance, start(shard, nil)).GetWindow()
 	second := mustCall(t, b.StartMaintenance, start(nil, func(r *controlv1.StartMaintenanceRequest) {
-		r.Lasts, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), proto.Bool(true)
+		r.Duration, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), proto.Bool(true)
 	})).GetWindow()
 	if !first.GetUntil().AsTime().Equal(b.now.Add(time.Hour)) || first.GetFreeze() || !second.GetFreeze() || first.GetId() == second.GetId() {
 		t.Errorf("windows %v, %v", first, second)
 	}
 	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Until = timestamppb.New(b.now.Add(time.Hour)) }))
-	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = nil }))
+	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = nil }))
 	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Reason = nil }))
-	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Lasts = durationpb.New(1000 * time.Hour) }))
+	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = durationpb.New(1000 * time.Hour) }))
 	wantErrorCode(t, errcode.RecordMissing, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
 	b.now = b.now.Add(90 * time.Minute)
 	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 || got[0].GetId() != second.GetId() {
@@ -287,17 +287,17 @@ func TestListFindings(t *testing.T) {
 		t.Fatalf("%v", got)
 	}
 	s, fresh := got.GetShards()[0], got.GetShards()[1]
-	if fresh.LookedAt != nil || fresh.Running != nil || len(fresh.GetFindings()) != 0 {
+	if fresh.AnalyzedAt != nil || fresh.Running != nil || len(fresh.GetFindings()) != 0 {
 		t.Errorf("shard that was never analyzed: %v", fresh)
 	}
-	if s.GetElsewhere() != "c2 acts" || s.Running == nil || s.GetRunning() != "" || len(s.GetFindings()) != 2 {
+	if s.GetStandbyReason() != "c2 acts" || s.Running == nil || s.GetRunning() != "" || len(s.GetFindings()) != 2 {
 		t.Errorf("%v", s)
 	}
 	f, other := s.GetFindings()[0], s.GetFindings()[1]
-	if f.Tablet != nil || f.GetVerdict() != controlv1.Verdict_VERDICT_REPAIR || f.GetBegins() || f.GetRuling() != "frozen by ann" || f.GetCure() != "emergency_reparent" || f.GetUntil() == nil {
+	if f.Tablet != nil || f.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_REPAIR || f.GetStarts() || f.GetBlockedReason() != "frozen by ann" || f.GetAction() != "emergency_reparent" || f.GetUntil() == nil {
 		t.Errorf("%v", f)
 	}
-	if other.GetTablet() != "zone1-101" || other.Cure != nil || other.Since != nil || other.GetVerdict() != controlv1.Verdict_VERDICT_OBSERVED {
+	if other.GetTablet() != "zone1-101" || other.Action != nil || other.Since != nil || other.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_OBSERVED {
 		t.Errorf("%v", other)
 	}
 	if a, u := f.GetFacts()[0], f.GetFacts()[1]; a.GetValue() != "false" || a.GetSource() != "zone1-101" || a.At == nil || u.Value != nil || u.At != nil || u.GetKnown() {

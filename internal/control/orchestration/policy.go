@@ -61,7 +61,7 @@ func (s OrchestratorService) GetPolicy(ctx context.Context, _ *connect.Request[c
 		return nil, err
 	}
 	policy.Prune(p, s.Now())
-	return connect.NewResponse(&controlv1.GetPolicyResponse{Modes: p.GetModes(), Windows: p.GetWindows(), Clearances: p.GetClearances()}), nil
+	return connect.NewResponse(&controlv1.GetPolicyResponse{Modes: p.GetModes(), Windows: p.GetWindows(), Acknowledgements: p.GetAcknowledgements()}), nil
 }
 
 // SetMode implements the API.
@@ -94,7 +94,7 @@ func (s OrchestratorService) SetMode(ctx context.Context, req *connect.Request[c
 // StartMaintenance implements the API.
 func (s OrchestratorService) StartMaintenance(ctx context.Context, req *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
 	m := req.Msg
-	if (m.GetUntil() == nil) == (m.GetLasts() == nil) {
+	if (m.GetUntil() == nil) == (m.GetDuration() == nil) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("specify either an end time or a duration for the maintenance window"))
 	}
 	scope, err := s.checkScope(ctx, m.GetScope())
@@ -106,7 +106,7 @@ func (s OrchestratorService) StartMaintenance(ctx context.Context, req *connect.
 		now := s.Now()
 		freeze, until := m.GetFreeze(), m.GetUntil()
 		if until == nil {
-			until = timestamppb.New(now.Add(m.GetLasts().AsDuration()))
+			until = timestamppb.New(now.Add(m.GetDuration().AsDuration()))
 		}
 		id := newWindowID()
 		w = &orchv1.Window{Id: &id, Scope: scope, Freeze: &freeze, Owner: m.Owner, Reason: m.Reason, Until: until}

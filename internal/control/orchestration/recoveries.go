@@ -40,8 +40,8 @@ func (s OrchestratorService) ListRecoveries(ctx context.Context, req *connect.Re
 		if _, err := s.checkScope(ctx, &orchv1.Scope{Keyspace: m.Keyspace, Shard: m.Shard}); err != nil {
 			return nil, err
 		}
-		if known := recoveryActions(); m.GetCure() != "" && !slices.Contains(known, m.GetCure()) {
-			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown recovery action %q: must be one of %s", m.GetCure(), strings.Join(known, ", ")))
+		if known := recoveryActions(); m.GetAction() != "" && !slices.Contains(known, m.GetAction()) {
+			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown recovery action %q: must be one of %s", m.GetAction(), strings.Join(known, ", ")))
 		}
 	}
 	return connect.NewResponse(&controlv1.ListRecoveriesResponse{Recoveries: recoveryProtos(out)}), nil
@@ -73,7 +73,7 @@ func matchesRecoveryFilter(r *controlv1.Recovery, m *controlv1.ListRecoveriesReq
 		}
 	}
 	early := m.GetSince() != nil && r.GetEndedAt() != nil && r.GetEndedAt().AsTime().Before(m.GetSince().AsTime())
-	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) && (m.GetCure() == "" || m.GetCure() == r.GetCure())
+	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) && (m.GetAction() == "" || m.GetAction() == r.GetAction())
 }
 
 // recoveryEntry is a recovery summary with the revision of its record.
@@ -122,8 +122,8 @@ func recoverySpec(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
 func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPolicy *orchv1.Policy) *controlv1.Recovery {
 	w := e.Record
 	r := &controlv1.Recovery{
-		Id: w.Id, Cure: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet, Cause: spec.Cause, Term: spec.Term,
-		State: w.State, BeganAt: w.CreatedAt, CreatedBy: w.CreatedBy, Times: w.Times,
+		Id: w.Id, Action: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet, Cause: spec.Cause, Term: spec.Term,
+		State: w.State, BeganAt: w.CreatedAt, CreatedBy: w.CreatedBy, DeclineCount: w.DeclineCount,
 	}
 	if name := w.GetOwner().GetName(); name != "" {
 		r.Node = &name
@@ -142,7 +142,7 @@ func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPoli
 		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Cleared = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))
+		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))
 	}
 	return r
 }
@@ -164,8 +164,8 @@ func (s OrchestratorService) GetRecovery(ctx context.Context, req *connect.Reque
 	return connect.NewResponse(&controlv1.GetRecoveryResponse{Recovery: summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements()}), nil
 }
 
-// AllowRecovery implements the API.
-func (s OrchestratorService) AllowRecovery(ctx context.Context, req *connect.Request[controlv1.AllowRecoveryRequest]) (*connect.Response[controlv1.AllowRecoveryResponse], error) {
+// AcknowledgeRecovery implements the API.
+func (s OrchestratorService) AcknowledgeRecovery(ctx context.Context, req *connect.Request[controlv1.AcknowledgeRecoveryRequest]) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
 	keyspace, shard := req.Msg.GetKeyspace(), req.Msg.GetShard()
 	if id := req.Msg.GetId(); id != "" {
 		w, err := s.Journal.Get(ctx, id)
@@ -189,7 +189,7 @@ func (s OrchestratorService) AllowRecovery(ctx context.Context, req *connect.Req
 		return nil, err
 	}
 	failed := slices.DeleteFunc(all, func(r recoveryEntry) bool {
-		return r.GetShard() != shard || r.GetState() != workflowv1.State_STATE_FAILED || r.GetCleared()
+		return r.GetShard() != shard || r.GetState() != workflowv1.State_STATE_FAILED || r.GetAcknowledged()
 	})
 	if len(failed) == 0 {
 		return nil, errcode.New(errcode.RefusedByState, "no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
@@ -201,7 +201,7 @@ func (s OrchestratorService) AllowRecovery(ctx context.Context, req *connect.Req
 			now = ended.Add(time.Millisecond) // older releases compare times, and the writer's clock is ahead
 		}
 	}
-	var cleared *orchv1.Clearance
+	var cleared *orchv1.Acknowledgement
 	err = s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
 		cleared, err = policy.Acknowledge(p, keyspace, shard, req.Msg.GetBy(), newest, now)
 		return err
@@ -210,9 +210,9 @@ func (s OrchestratorService) AllowRecovery(ctx context.Context, req *connect.Req
 		return nil, err
 	}
 	for _, r := range failed {
-		r.Cleared = proto.Bool(true)
+		r.Acknowledged = proto.Bool(true)
 	}
-	return connect.NewResponse(&controlv1.AllowRecoveryResponse{Clearance: cleared, Recoveries: recoveryProtos(failed)}), nil
+	return connect.NewResponse(&controlv1.AcknowledgeRecoveryResponse{Acknowledgement: cleared, Recoveries: recoveryProtos(failed)}), nil
 }
 
 // timestampOrNil converts t to a timestamp, or to nil if t is zero.

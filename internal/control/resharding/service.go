@@ -51,7 +51,7 @@ func (s ReshardService) CreateReshard(ctx context.Context, req *connect.Request[
 		return nil, err
 	}
 	keyspace, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.ReshardSpec{Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed,
+	spec := &reshardv1.ReshardSpec{Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(), EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle,
 		OnDdl: m.OnDdl, Priority: m.Priority}
 	request := run.Request{
 		ID: m.GetId(), Kind: shards.Kind, Spec: spec, By: m.GetBy(),
@@ -96,7 +96,7 @@ func (s ReshardService) CreateMoveTables(ctx context.Context, req *connect.Reque
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MoveTablesSpec{Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes, FullSpeed: m.FullSpeed, OnDdl: m.OnDdl, Priority: m.Priority}
+	spec := &reshardv1.MoveTablesSpec{Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {
 		what = "tables " + strings.Join(m.GetTables(), ", ")
@@ -147,7 +147,7 @@ func (s ReshardService) CreateMaterialize(ctx context.Context, req *connect.Requ
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MaterializeSpec{Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, FullSpeed: m.FullSpeed, Priority: m.Priority}
+	spec := &reshardv1.MaterializeSpec{Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, NoThrottle: m.NoThrottle, Priority: m.Priority}
 	request := run.Request{ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(), Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource())}
 	var err error
 	if spec.SourceShards, spec.TargetShards, _, err = s.servingShards(ctx, spec.GetSource(), target); err != nil {
@@ -342,14 +342,14 @@ func (s ReshardService) GetReshard(ctx context.Context, req *connect.Request[con
 	}
 	out := &controlv1.GetReshardResponse{Workflow: w}
 	m, _, err := s.Migrate.Topo.Movement(ctx, w.GetId())
-	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		return connect.NewResponse(out), nil
 	}
 	if err != nil {
 		return nil, err
 	}
 	out.Movement = m
-	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		for _, e := range m.GetSources() {
 			out.Streams = append(out.Streams, s.sourceStream(ctx, m, e))
 		}

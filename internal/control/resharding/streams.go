@@ -26,7 +26,7 @@ func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[co
 	out := &controlv1.ListStreamsResponse{}
 	for _, m := range list {
 		selected := req.Msg.GetWorkflow() == m.GetWorkflow()
-		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED || req.Msg.GetWorkflow() != "" && !selected {
+		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || req.Msg.GetWorkflow() != "" && !selected {
 			continue
 		}
 		for i, e := range m.GetSources() {
@@ -76,22 +76,22 @@ func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementE
 	return out
 }
 
-// FindLeftovers implements the API.
-func (s ReshardService) FindLeftovers(ctx context.Context, req *connect.Request[controlv1.FindLeftoversRequest]) (*connect.Response[controlv1.FindLeftoversResponse], error) {
+// FindOrphans implements the API.
+func (s ReshardService) FindOrphans(ctx context.Context, req *connect.Request[controlv1.FindOrphansRequest]) (*connect.Response[controlv1.FindOrphansResponse], error) {
 	found, unknown, err := leftovers.Find(ctx, s.Migrate)
 	if err != nil {
 		return nil, err
 	}
-	out := &controlv1.FindLeftoversResponse{Unknown: unknown}
+	out := &controlv1.FindOrphansResponse{Unknown: unknown}
 	for _, l := range found {
-		msg := &controlv1.Leftover{Kind: &l.Kind, Where: &l.Where, What: &l.What, Cure: &l.Hint}
+		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint}
 		if req.Msg.GetRemove() && l.Remove != nil {
 			err := l.Remove(ctx)
 			if msg.Removed = proto.Bool(err == nil); err != nil {
 				msg.Error = proto.String(err.Error())
 			}
 		}
-		out.Leftovers = append(out.Leftovers, msg)
+		out.Orphans = append(out.Orphans, msg)
 	}
 	return respond(out, nil)
 }

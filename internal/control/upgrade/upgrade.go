@@ -74,11 +74,11 @@ type Skew struct {
 // PlanUpgrade returns the upgrade advice and the version skews of a cluster.
 func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 	newest := c.newest()
-	out := &controlv1.Upgrade{Newest: proto.String(newest), Parts: c.components(), Next: c.nextSteps(newest), Blind: c.limitedAnalyses(newest)}
-	out.Unseen = append(out.Unseen, "the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in their /metrics")
+	out := &controlv1.Upgrade{Newest: proto.String(newest), Components: c.components(), Next: c.nextSteps(newest), IncompleteAnalyses: c.limitedAnalyses(newest)}
+	out.UnknownReleases = append(out.UnknownReleases, "the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in their /metrics")
 	for _, n := range c.Nodes {
 		if parseRelease(n.Release) == nil {
-			out.Unseen = append(out.Unseen, "the release of control node "+n.Name)
+			out.UnknownReleases = append(out.UnknownReleases, "the release of control node "+n.Name)
 		}
 	}
 	var unknown []string
@@ -88,7 +88,7 @@ func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 		}
 	}
 	if len(unknown) > 0 {
-		out.Unseen = append(out.Unseen, "the agent releases of "+abbreviateList(unknown))
+		out.UnknownReleases = append(out.UnknownReleases, "the agent releases of "+abbreviateList(unknown))
 	}
 	return out, append(c.skews(newest), c.serverSkews()...)
 }
@@ -144,10 +144,10 @@ func (c Cluster) newest() string {
 	return newest
 }
 
-func (c Cluster) components() []*controlv1.Part {
-	var out []*controlv1.Part
+func (c Cluster) components() []*controlv1.UpgradeComponent {
+	var out []*controlv1.UpgradeComponent
 	add := func(kind, name, release string, capabilities []string) {
-		p := &controlv1.Part{Kind: &kind, Name: &name}
+		p := &controlv1.UpgradeComponent{Kind: &kind, Name: &name}
 		if release != "" {
 			p.Release = &release
 		}
@@ -257,7 +257,7 @@ func abbreviateList(names []string) string {
 }
 
 // limitedAnalyses lists the analyses that need facts which some agents do not report. For an agent of the newest release, any field that is absent without a reason counts as missing. Older agents give no reasons, and some fields depend on the role (a primary has no source). For them, a field counts only if no agent of that release reports it.
-func (c Cluster) limitedAnalyses(newest string) []*controlv1.BlindAnalysis {
+func (c Cluster) limitedAnalyses(newest string) []*controlv1.IncompleteAnalysis {
 	facts := map[string]bool{}
 	for _, n := range c.Needs {
 		for _, f := range n.Facts {
@@ -282,7 +282,7 @@ func (c Cluster) limitedAnalyses(newest string) []*controlv1.BlindAnalysis {
 			}
 		}
 	}
-	var out []*controlv1.BlindAnalysis
+	var out []*controlv1.IncompleteAnalysis
 	for _, n := range c.Needs {
 		tablets, lacks := map[string]bool{}, map[string]bool{}
 		for _, f := range n.Facts {
@@ -291,9 +291,11 @@ func (c Cluster) limitedAnalyses(newest string) []*controlv1.BlindAnalysis {
 			}
 		}
 		if len(lacks) > 0 {
-			out = append(out, &controlv1.BlindAnalysis{Code: &n.Code, Tablets: slices.Sorted(maps.Keys(tablets)), Facts: slices.Sorted(maps.Keys(lacks))})
+			out = append(out, &controlv1.IncompleteAnalysis{Code: &n.Code, Tablets: slices.Sorted(maps.Keys(tablets)), Facts: slices.Sorted(maps.Keys(lacks))})
 		}
 	}
-	slices.SortStableFunc(out, func(a, b *controlv1.BlindAnalysis) int { return cmp.Compare(len(b.GetTablets()), len(a.GetTablets())) })
+	slices.SortStableFunc(out, func(a, b *controlv1.IncompleteAnalysis) int {
+		return cmp.Compare(len(b.GetTablets()), len(a.GetTablets()))
+	})
 	return out
 }

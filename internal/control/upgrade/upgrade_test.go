@@ -80,8 +80,8 @@ func TestUpgradeOrder(t *testing.T) {
 			if got.GetNewest() != tt.newest || !slices.Equal(next, tt.next) || !slices.Equal(skewed, tt.skews) {
 				t.Errorf("newest %s, next %q, skews %q", got.GetNewest(), next, skewed)
 			}
-			if len(got.GetParts()) != len(tt.nodes)+len(tt.agents) {
-				t.Errorf("%d parts", len(got.GetParts()))
+			if len(got.GetComponents()) != len(tt.nodes)+len(tt.agents) {
+				t.Errorf("%d parts", len(got.GetComponents()))
 			}
 		})
 	}
@@ -93,13 +93,13 @@ func TestUnknownReleases(t *testing.T) {
 		c.Tablets = append(c.Tablets, tablet(i, ""))
 	}
 	got, _ := upgrade.PlanUpgrade(c)
-	text := strings.Join(got.GetUnseen(), "\n")
+	text := strings.Join(got.GetUnknownReleases(), "\n")
 	for _, want := range []string{"gateways and of 0.1.0 control nodes, which do not register", "control node c2", "zone1-100, ", "and 2 more"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)
 		}
 	}
-	if p := got.GetParts()[1]; p.Release != nil {
+	if p := got.GetComponents()[1]; p.Release != nil {
 		t.Errorf("an unknown release is shown: %v", p)
 	}
 }
@@ -143,7 +143,7 @@ func TestLimitedAnalyses(t *testing.T) {
 		}
 		got, _ := upgrade.PlanUpgrade(c)
 		var out []string
-		for _, b := range got.GetBlind() {
+		for _, b := range got.GetIncompleteAnalyses() {
 			out = append(out, b.GetCode()+": "+strings.Join(b.GetTablets(), ",")+" lack "+strings.Join(b.GetFacts(), ","))
 		}
 		return strings.Join(out, "; ")
@@ -192,7 +192,7 @@ func TestFactsAreFields(t *testing.T) {
 	for _, row := range analysis.Rules() {
 		for _, f := range row.Needs {
 			c := upgrade.Cluster{Nodes: nodes("0.2.0"), Needs: []upgrade.AnalysisNeeds{{Code: "x", Facts: []string{f}}}, Tablets: []upgrade.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}}}
-			if got, _ := upgrade.PlanUpgrade(c); len(got.GetBlind()) > 0 {
+			if got, _ := upgrade.PlanUpgrade(c); len(got.GetIncompleteAnalyses()) > 0 {
 				fields++
 			} else {
 				others[f] = true

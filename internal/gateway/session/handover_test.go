@@ -27,7 +27,7 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 		doomed, lateCommit        = "INSERT INTO t VALUES ('doomed')", "COMMIT"
 	)
 	idle := func(term uint64, ended uint32) *topov1.Shard {
-		return &topov1.Shard{Term: &term, HandOver: &topov1.HandOver{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{ended, 99}}}}
+		return &topov1.Shard{Term: &term, Switchover: &topov1.Switchover{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{ended, 99}}}}
 	}
 	reparented := func(ended uint32) *topov1.Shard { return idle(2, ended) }
 	for name, tt := range map[string]struct {
@@ -52,7 +52,7 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 		"idle sessions of an older term":      {[]string{vanishes}, func(ended uint32) *topov1.Shard { return idle(3, ended) }, unknown, 0},
 		"idle sessions of an unobserved term": {[]string{vanishes}, func(ended uint32) *topov1.Shard {
 			next := idle(3, ended)
-			next.HandOver.Term = proto.Uint64(2)
+			next.Switchover.Term = proto.Uint64(2)
 			return next
 		}, unknown, 0},
 		"no reparent": {[]string{vanishes}, nil, unknown, 0},

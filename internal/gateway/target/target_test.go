@@ -228,7 +228,7 @@ func TestPlannedReparentIdleSessions(t *testing.T) {
 		t.Helper()
 		x.must(x.top.UpdateShard(t.Context(), "k", "-", func(s *topov1.Shard) error {
 			s.Primary, s.Term = ptr(to), ptr(term)
-			s.HandOver = &topov1.HandOver{Term: ptr(oldTerm), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
+			s.Switchover = &topov1.Switchover{Term: ptr(oldTerm), Idle: &topov1.IdleSessions{Ids: []uint32{7}}}
 			return nil
 		}))
 		return x.await("the next term", func(s *Snapshot) bool {

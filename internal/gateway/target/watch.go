@@ -366,7 +366,7 @@ func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[s
 		}
 		sh := &Shard{Keyspace: ks, Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
 		w.attachTablets(sh, rec, view, used, snap)
-		if old := w.observeTerm(seen, sh, rec.GetHandOver()); old != nil {
+		if old := w.observeTerm(seen, sh, rec.GetSwitchover()); old != nil {
 			superseded = append(superseded, old)
 		}
 		ks.add(sh)
@@ -376,7 +376,7 @@ func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[s
 }
 
 // observeTerm records a shard's term and what the shard record reports about the end of the previous one. If the term is new and the primary changed, it returns the old primary's pool.
-func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.HandOver) (superseded *pool.Pool) {
+func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switchover) (superseded *pool.Pool) {
 	var primary *pool.Pool
 	if sh.Primary != nil {
 		primary = sh.Primary.Pool

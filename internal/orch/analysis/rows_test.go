@@ -227,7 +227,7 @@ func degradedPrimaryExamples() []example {
 	}
 	counted := func(s testShard) {
 		stuck(s)
-		s.Status(et.Primary).SemiSync.Clients, s.Status(et.Primary).SemiSync.Awaited = proto.Uint32(2), proto.Bool(true)
+		s.Status(et.Primary).SemiSync.Clients, s.Status(et.Primary).SemiSync.WaitingForAck = proto.Uint32(2), proto.Bool(true)
 	}
 	waits := func(s testShard) { s.Status(et.Primary).Server.CommitBlockedFor = seconds(11) }
 	return []example{
@@ -278,8 +278,8 @@ func degradedPrimaryExamples() []example {
 		},
 		{ // commits that are slow for another reason
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
-			yes: all(counted, waits), no: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.Awaited = proto.Bool(false) }),
-			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.Awaited = nil }),
+			yes: all(counted, waits), no: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = proto.Bool(false) }),
+			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = nil }),
 		},
 		{
 			code: analysis.PrimaryCannotCommit, tablet: et.Primary,
@@ -295,7 +295,7 @@ func misconfiguredPrimaryExamples() []example {
 	actsAsReplica := func(s testShard) { s.Status(et.Primary).OwnType = typeReplica.Enum() }
 	lossy := func(s testShard) { s.Status(et.Primary).SemiSync.TimeoutMs = proto.Uint64(10_000) }
 	noPolicy := func(s testShard) { s.Keyspace.Durability = none.Enum() }
-	missingReceived := func(s testShard) { s.Status(et.Primary).Replication.Owed = proto.String("0-1-9") }
+	missingReceived := func(s testShard) { s.Status(et.Primary).Replication.RequiredPosition = proto.String("0-1-9") }
 	return []example{
 		{
 			code: analysis.PrimaryReadOnly, tablet: et.Primary,
@@ -308,7 +308,7 @@ func misconfiguredPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryIncomplete, tablet: et.Primary,
-			yes: all(fenced, missingReceived), no: fenced, unclear: func(s testShard) { fenced(s); s.Status(et.Primary).Replication.Owed = nil }, unconfirmed: all(fenced, missingReceived, noPolicy),
+			yes: all(fenced, missingReceived), no: fenced, unclear: func(s testShard) { fenced(s); s.Status(et.Primary).Replication.RequiredPosition = nil }, unconfirmed: all(fenced, missingReceived, noPolicy),
 		},
 		{
 			code: analysis.PrimaryHasSource, tablet: et.Primary,

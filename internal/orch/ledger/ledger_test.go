@@ -83,7 +83,7 @@ func TestHistory(t *testing.T) {
 	if got := ledger.RecoveryClaims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 || got[0] != ledger.ShardClaim("shop", "0") {
 		t.Errorf("a repair claims %v", got)
 	}
-	rec := &orchv1.Policy{Clearances: []*orchv1.Clearance{
+	rec := &orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{
 		{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.New(at(15))},
 		{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(at(99))},
 	}}

@@ -144,8 +144,8 @@ func TestDeclineReasons(t *testing.T) {
 					t.Errorf("recorded although %s: %v", tt.why, b.declined())
 				case tt.cause != "" && found == nil:
 					t.Fatalf("%s %q is not recorded: %v", tt.cause, tt.why, b.declined())
-				case found != nil && found.GetTimes() != 1:
-					t.Errorf("count = %d, want 1", found.GetTimes())
+				case found != nil && found.GetDeclineCount() != 1:
+					t.Errorf("count = %d, want 1", found.GetDeclineCount())
 				}
 			})
 		})
@@ -171,8 +171,8 @@ func TestFlappingFindingHasOneRecord(t *testing.T) {
 			t.Fatalf("%d records", len(list))
 		}
 		w, last := list[0], time.Duration(rounds)*time.Minute
-		if w.GetTimes() != rounds || w.GetCreatedAt().AsTime().Sub(began) > time.Second || w.GetUpdatedAt().AsTime().Sub(began) < last-2*time.Minute {
-			t.Errorf("%d times, from %s to %s after it began", w.GetTimes(), w.GetCreatedAt().AsTime().Sub(began), w.GetUpdatedAt().AsTime().Sub(began))
+		if w.GetDeclineCount() != rounds || w.GetCreatedAt().AsTime().Sub(began) > time.Second || w.GetUpdatedAt().AsTime().Sub(began) < last-2*time.Minute {
+			t.Errorf("%d times, from %s to %s after it began", w.GetDeclineCount(), w.GetCreatedAt().AsTime().Sub(began), w.GetUpdatedAt().AsTime().Sub(began))
 		}
 		if b.writes > rounds+2 {
 			t.Errorf("written %d times in %d minutes", b.writes, rounds)
@@ -187,7 +187,7 @@ func TestPersistentDeclineIsRefreshed(t *testing.T) {
 		b.change(killPrimary)
 		b.advance(6 * time.Minute)
 		w := b.declined()
-		if len(w) != 1 || w[0].GetTimes() != 1 || time.Since(w[0].GetUpdatedAt().AsTime()) > 2*time.Minute || b.writes > 2 {
+		if len(w) != 1 || w[0].GetDeclineCount() != 1 || time.Since(w[0].GetUpdatedAt().AsTime()) > 2*time.Minute || b.writes > 2 {
 			t.Fatalf("after 6 minutes and %d writes: %v", b.writes, w)
 		}
 	})
@@ -205,7 +205,7 @@ func TestFailedDeclineWriteIsRetried(t *testing.T) {
 		}
 		b.locked(func() { b.failWrites = false })
 		b.advance(2 * time.Minute)
-		if w := b.declined(); len(w) != 1 || w[0].GetTimes() != 1 {
+		if w := b.declined(); len(w) != 1 || w[0].GetDeclineCount() != 1 {
 			t.Errorf("declined records: %v", w)
 		}
 	})

@@ -113,10 +113,10 @@ func TestFailedEmergencyIsNotRetried(t *testing.T) {
 		b.kill()
 		b.start()
 		b.wantNone(2 * time.Minute)
-		if list := b.declined(); len(list) != 1 || list[0].GetTimes() != 2 {
+		if list := b.declined(); len(list) != 1 || list[0].GetDeclineCount() != 2 {
 			t.Errorf("want one record with count 2 after a restart, got %+v", list)
 		}
-		b.setPolicy(&orchv1.Policy{Clearances: []*orchv1.Clearance{{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()}}})
+		b.setPolicy(&orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()}}})
 		b.wantOne("emergency_reparent", time.Second)
 	})
 }

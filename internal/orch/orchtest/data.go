@@ -68,12 +68,12 @@ func (w *Model) currentPrimary() string {
 	return best
 }
 
-// SaveExtra implements the service.
-func (s *Server) SaveExtra(_ context.Context, req *connect.Request[tabletv1.SaveExtraRequest]) (*connect.Response[tabletv1.SaveExtraResponse], error) {
-	resp := &tabletv1.SaveExtraResponse{}
+// SaveErrant implements the service.
+func (s *Server) SaveErrant(_ context.Context, req *connect.Request[tabletv1.SaveErrantRequest]) (*connect.Response[tabletv1.SaveErrantResponse], error) {
+	resp := &tabletv1.SaveErrantResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		errant := s.errant()
-		resp.Extra = &errant
+		resp.Errant = &errant
 		switch {
 		case errant == "":
 		case s.purged:
@@ -82,8 +82,8 @@ func (s *Server) SaveExtra(_ context.Context, req *connect.Request[tabletv1.Save
 			if len(s.saved) == 0 || s.saved[len(s.saved)-1] != errant {
 				s.saved = append(s.saved, errant)
 			}
-			resp.File = &tabletv1.ExtraFile{Name: proto.String("file"), Path: proto.String("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
-				Tables: []*tabletv1.ExtraTable{{Name: proto.String("shop.t"), Inserted: proto.Uint64(1)}}}
+			resp.File = &tabletv1.ErrantFile{Name: proto.String("file"), Path: proto.String("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
+				Tables: []*tabletv1.ErrantTable{{Name: proto.String("shop.t"), Inserted: proto.Uint64(1)}}}
 		}
 		return nil
 	})
@@ -116,7 +116,7 @@ func (s *Server) InstallClone(_ context.Context, req *connect.Request[tabletv1.I
 		if s.clone.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
 			return nil
 		}
-		if errant := s.errant(); errant != "" && !req.Msg.GetDiscardExtra() && !strings.Contains(strings.Join(s.saved, ","), errant) {
+		if errant := s.errant(); errant != "" && !req.Msg.GetDiscardErrant() && !strings.Contains(strings.Join(s.saved, ","), errant) {
 			return connect.NewError(connect.CodeFailedPrecondition, errors.New("unsaved errant transactions: "+errant))
 		}
 		s.applied, s.received, s.cloneData = maps.Clone(s.cloneData), maps.Clone(s.cloneData), nil

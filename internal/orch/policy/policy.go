@@ -113,20 +113,20 @@ func CloseWindow(p *orchv1.Policy, id string, now time.Time) (*orchv1.Window, er
 }
 
 // Acknowledge records that an operator has reviewed a shard's failed recoveries up to and including the given journal revision.
-func Acknowledge(p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time) (*orchv1.Clearance, error) {
+func Acknowledge(p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time) (*orchv1.Acknowledgement, error) {
 	if err := checkName("operator", by); err != nil {
 		return nil, err
 	}
-	p.Clearances = slices.DeleteFunc(p.Clearances, func(c *orchv1.Clearance) bool { return c.GetKeyspace() == keyspace && c.GetShard() == shard })
-	c := &orchv1.Clearance{Keyspace: &keyspace, Shard: &shard, By: &by, At: timestamppb.New(now), Revision: &revision}
-	p.Clearances = append(p.Clearances, c)
+	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool { return c.GetKeyspace() == keyspace && c.GetShard() == shard })
+	c := &orchv1.Acknowledgement{Keyspace: &keyspace, Shard: &shard, By: &by, At: timestamppb.New(now), Revision: &revision}
+	p.Acknowledgements = append(p.Acknowledgements, c)
 	Prune(p, now.Add(-MaxSkew))
 	return c, nil
 }
 
 // Acknowledged reports whether the failure recorded at the given revision has been acknowledged. The end time, on the writer's clock, is used only for acknowledgements from an older release, which have no revision.
 func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
-	return slices.ContainsFunc(p.GetClearances(), func(c *orchv1.Clearance) bool {
+	return slices.ContainsFunc(p.GetAcknowledgements(), func(c *orchv1.Acknowledgement) bool {
 		if c.GetKeyspace() != keyspace || c.GetShard() != shard {
 			return false
 		}
@@ -140,7 +140,7 @@ func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ende
 // Prune removes expired windows and acknowledgements.
 func Prune(p *orchv1.Policy, now time.Time) {
 	p.Windows = slices.DeleteFunc(p.Windows, func(w *orchv1.Window) bool { return !w.GetUntil().AsTime().After(now) })
-	p.Clearances = slices.DeleteFunc(p.Clearances, func(c *orchv1.Clearance) bool { return now.Sub(c.GetAt().AsTime()) > acknowledgementTTL })
+	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool { return now.Sub(c.GetAt().AsTime()) > acknowledgementTTL })
 }
 
 func checkName(what, name string) error {

@@ -131,7 +131,7 @@ func TestWindows(t *testing.T) {
 func TestCloseAndPrune(t *testing.T) {
 	p := &orchv1.Policy{
 		Windows: []*orchv1.Window{window("m0", -policy.MaxSkew), window("m1", time.Minute), window("m2", time.Hour), window("m3", -policy.MaxSkew/2)},
-		Clearances: []*orchv1.Clearance{
+		Acknowledgements: []*orchv1.Acknowledgement{
 			{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.New(now.Add(-31 * 24 * time.Hour))},
 			{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(now.Add(-29 * 24 * time.Hour))},
 		},
@@ -140,8 +140,8 @@ func TestCloseAndPrune(t *testing.T) {
 	if err != nil || w.GetId() != "m1" || len(p.Windows) != 2 || p.Windows[0].GetId() != "m2" || p.Windows[1].GetId() != "m3" { // m3 may still be active on another node's clock
 		t.Errorf("%v: %v", err, p.Windows)
 	}
-	if len(p.Clearances) != 1 {
-		t.Errorf("acknowledgements: %v", p.Clearances)
+	if len(p.Acknowledgements) != 1 {
+		t.Errorf("acknowledgements: %v", p.Acknowledgements)
 	}
 	for _, gone := range []string{"m0", "m1", "m9"} {
 		if _, err := policy.CloseWindow(p, gone, now); err == nil {
@@ -158,7 +158,7 @@ func TestAcknowledge(t *testing.T) {
 		t.Fatal(err)
 	}
 	older := proto.CloneOf(p)
-	older.Clearances[0].Revision = nil
+	older.Acknowledgements[0].Revision = nil
 	const skew = 10 * time.Minute
 	for _, tt := range []struct {
 		name     string
@@ -182,8 +182,8 @@ func TestAcknowledge(t *testing.T) {
 	if _, err := policy.Acknowledge(p, "shop", "-80", "bob", 18, now); err != nil {
 		t.Fatal(err)
 	}
-	if len(p.Clearances) != 1 || p.Clearances[0].GetBy() != "bob" {
-		t.Errorf("want only the newest acknowledgement, got %v", p.Clearances)
+	if len(p.Acknowledgements) != 1 || p.Acknowledgements[0].GetBy() != "bob" {
+		t.Errorf("want only the newest acknowledgement, got %v", p.Acknowledgements)
 	}
 	if _, err := policy.Acknowledge(p, "shop", "-80", "", 18, now); err == nil {
 		t.Error("want an error for an empty operator name")

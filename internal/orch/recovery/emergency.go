@@ -184,7 +184,7 @@ func (c *selection) checkEvidence(best string, force bool) error {
 
 // emptied reports whether a replica is known to have lost its data directory and not yet caught up.
 func (c *selection) emptied(alias string) bool {
-	return c.shard.Tablets[alias].Status.GetReplication().GetEmptied()
+	return c.shard.Tablets[alias].Status.GetReplication().GetDataLost()
 }
 
 // refuseUnlessForced returns an error for missing evidence. With force, it adds a note instead.

@@ -46,7 +46,7 @@ func (s Shard) pendingPrimaryPosition() gtid.Position {
 
 // promotionPosition returns the current term's promotion position from the shard record. It is unknown if the record has none. It is also unknown without semi-sync, where losing transactions that only the primary has is accepted.
 func (s Shard) promotionPosition() gtid.Position {
-	in := s.Record.GetInheritance()
+	in := s.Record.GetPromotionPosition()
 	if in.GetTerm() != s.Record.GetTerm() || !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
 		return gtid.Position{}
 	}

@@ -179,15 +179,15 @@ func TestPromotionPosition(t *testing.T) {
 		{name: "the primary was promoted with less", flavor: "mariadb", promotion: "0-102-9", one: "0-101-8", two: "0-102-7", change: inCurrentTerm(one)},
 		{name: "promoted with less, shown by another replica", flavor: "mariadb", promotion: "0-102-9", one: "0-101-8", two: "0-101-8", change: inCurrentTerm(two)},
 		{name: "the primary's record is gone", flavor: "mariadb", promotion: "0-102-9", one: "0-102-8", two: "0-102-7", refused: true, change: func(s recovery.Shard) { delete(s.Tablets, old) }},
-		{name: "recorded for an earlier term", flavor: "mariadb", promotion: "0-102-9", one: "0-102-8", two: "0-102-7", change: func(s recovery.Shard) { s.Record.Inheritance.Term = proto.Uint64(6) }},
-		{name: "an older release has written none", flavor: "mariadb", one: "0-102-8", two: "0-102-7", change: func(s recovery.Shard) { s.Record.Inheritance = nil }},
+		{name: "recorded for an earlier term", flavor: "mariadb", promotion: "0-102-9", one: "0-102-8", two: "0-102-7", change: func(s recovery.Shard) { s.Record.PromotionPosition.Term = proto.Uint64(6) }},
+		{name: "an older release has written none", flavor: "mariadb", one: "0-102-8", two: "0-102-7", change: func(s recovery.Shard) { s.Record.PromotionPosition = nil }},
 		{name: "commits need no acknowledgement", flavor: "mariadb", promotion: "0-102-9", one: "0-102-8", two: "0-102-7", change: func(s recovery.Shard) {
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := testShard(tt.flavor, map[string]string{one: tt.one, two: tt.two})
-			s.Record.Inheritance = &topov1.Inheritance{Term: s.Record.Term, Position: &tt.promotion}
+			s.Record.PromotionPosition = &topov1.PromotionPosition{Term: s.Record.Term, Position: &tt.promotion}
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
 			s.Tablets[one].Status.ReignTerm, s.Tablets[two].Status.ReignTerm = proto.Uint64(6), proto.Uint64(6)
 			if tt.change != nil {
@@ -314,7 +314,7 @@ func TestEmptiedReplica(t *testing.T) {
 			if tt.none {
 				s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 			}
-			s.Tablets[two].Status.Replication.Emptied = &tt.emptied
+			s.Tablets[two].Status.Replication.DataLost = &tt.emptied
 			ev := recovery.Evidence{Demoted: tt.demoted, Stopped: map[string]recovery.ReportedPosition{one: tt.other, two: {Applied: &tt.has, Required: tt.required, Incomplete: true}}}
 			if plan, err := recovery.PlanEmergency(s, ev, "", tt.force); plan.New != tt.want || errcode.Has(err, errcode.EvidenceMissing) != (tt.want == "") {
 				t.Errorf("%s, %+v: %q, %v", flavor, tt, plan.New, err)
@@ -323,7 +323,7 @@ func TestEmptiedReplica(t *testing.T) {
 		for emptied, want := range map[string]string{one: two, two: one} {
 			s := testShard(flavor, nil)
 			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
-			s.Tablets[emptied].Status.Replication.Emptied = new(true)
+			s.Tablets[emptied].Status.Replication.DataLost = new(true)
 			ev := recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{want: received(little, little), emptied: {Applied: &little, Required: &much, Incomplete: true}}}
 			if plan, err := recovery.PlanEmergency(s, ev, "", false); plan.New != want {
 				t.Errorf("%s, with the emptied %s at the same position: %q, %v", flavor, emptied, plan.New, err)

@@ -153,9 +153,9 @@ func save(ctx context.Context, a *attempt) error {
 	if err := a.refresh(ctx); err != nil {
 		return err
 	}
-	var resp *connect.Response[tabletv1.SaveExtraResponse]
+	var resp *connect.Response[tabletv1.SaveErrantResponse]
 	err := a.work.Act(ctx, a.alias(), "save errant transactions to a file", func(ctx context.Context) (err error) {
-		resp, err = a.shard.Agent(a.alias()).SaveExtra(ctx, connect.NewRequest(&tabletv1.SaveExtraRequest{Term: a.shard.Record.Term}))
+		resp, err = a.shard.Agent(a.alias()).SaveErrant(ctx, connect.NewRequest(&tabletv1.SaveErrantRequest{Term: a.shard.Record.Term}))
 		return err
 	})
 	switch {
@@ -385,7 +385,7 @@ func install(ctx context.Context, a *attempt) error {
 		if a.installStarted() {
 			return nil
 		}
-		_, err := a.shard.Agent(a.alias()).InstallClone(ctx, connect.NewRequest(&tabletv1.InstallCloneRequest{Term: a.shard.Record.Term, Id: &id, DiscardExtra: &discard}))
+		_, err := a.shard.Agent(a.alias()).InstallClone(ctx, connect.NewRequest(&tabletv1.InstallCloneRequest{Term: a.shard.Record.Term, Id: &id, DiscardErrant: &discard}))
 		return err
 	})
 	if err != nil || a.work.Dry() {

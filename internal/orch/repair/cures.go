@@ -200,7 +200,7 @@ func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 // restoreRecord writes the term and primary that the tablet has stored to the shard record. All other tablets agree on them, so the term was not assigned to a different primary.
 func restoreRecord(ctx context.Context, r *attempt) error {
 	record := proto.Clone(r.shard.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.HandOver = r.status().Term, r.status().TermPrimary, timestamppb.Now(), nil
+	record.Term, record.Primary, record.PrimarySince, record.Switchover = r.status().Term, r.status().TermPrimary, timestamppb.Now(), nil
 	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s", record.GetTerm(), record.GetPrimary(), r.shard.Record.GetTerm(), r.shard.Record.GetPrimary())
 	return r.work.Act(ctx, r.shard.Path(), what, func(ctx context.Context) error {
 		_, err := r.deps.Topo.PutShard(ctx, record, r.shard.Revision, r.work.Fence()...)

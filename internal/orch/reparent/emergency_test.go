@@ -55,7 +55,9 @@ func (f *fixture) retype(alias string, to topov1.TabletType) {
 // noted reports whether a step recorded a detail containing text for target.
 func noted(w *workflowv1.Workflow, target, text string) bool {
 	for _, s := range w.GetOperation().GetSteps() {
-		if slices.ContainsFunc(s.GetParts(), func(p *workflowv1.Part) bool { return p.GetTarget() == target && strings.Contains(p.GetDetail(), text) }) {
+		if slices.ContainsFunc(s.GetParts(), func(p *workflowv1.UpgradeComponent) bool {
+			return p.GetTarget() == target && strings.Contains(p.GetDetail(), text)
+		}) {
 			return true
 		}
 	}
@@ -144,7 +146,7 @@ func TestPromotionPositionRecorded(t *testing.T) {
 		must(t, err)
 		shard.Poll(t.Context(), survey.StatusTimeout)
 		has := shard.Tablets[alias].Executed()
-		if got := f.record().GetInheritance(); has.Empty() || got.GetTerm() != term || got.GetPosition() != has.String() {
+		if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term || got.GetPosition() != has.String() {
 			t.Errorf("promotion position = %v, want term %d and %s", got, term, has)
 		}
 	}

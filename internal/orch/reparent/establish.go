@@ -99,10 +99,10 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 		return nil, 0, err
 	}
 	record := proto.Clone(shard.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.HandOver = proto.Uint64(j.newTerm(w)), &next, timestamppb.Now(), sessions
-	record.Inheritance = nil
+	record.Term, record.Primary, record.PrimarySince, record.Switchover = proto.Uint64(j.newTerm(w)), &next, timestamppb.Now(), sessions
+	record.PromotionPosition = nil
 	if position, ok := w.Facts().Text(factPromotionPosition); ok {
-		record.Inheritance = &topov1.Inheritance{Term: record.Term, Position: &position}
+		record.PromotionPosition = &topov1.PromotionPosition{Term: record.Term, Position: &position}
 	}
 	cached := &cachedShard{shard: *shard, at: time.Now()}
 	cached.shard.Record = record
@@ -235,7 +235,7 @@ func (j *job) promote(ctx context.Context, w *run.Work, shard *survey.Shard, nex
 		agent := shard.Agent(next)
 		if _, complete := w.Facts().Text(factReceived); !complete && j.spec.GetForce() {
 			// The agent would otherwise stay fenced because of transactions lost in a restart. If this call fails, the agent reports why.
-			_, _ = agent.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{LoseReceived: proto.Bool(true)}))
+			_, _ = agent.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)}))
 		}
 		for {
 			resp, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{

@@ -198,7 +198,7 @@ func (j *job) saveIdleSessions(w *run.Work, idle *topov1.IdleSessions) error {
 	if len(idle.GetIds()) == 0 {
 		return w.Set(factIdleSessions, nil)
 	}
-	out, err := proto.Marshal(&topov1.HandOver{Term: j.spec.Term, Idle: idle})
+	out, err := proto.Marshal(&topov1.Switchover{Term: j.spec.Term, Idle: idle})
 	if err != nil {
 		return fmt.Errorf("encode the idle sessions: %w", err)
 	}
@@ -206,12 +206,12 @@ func (j *job) saveIdleSessions(w *run.Work, idle *topov1.IdleSessions) error {
 }
 
 // loadIdleSessions returns the value stored by saveIdleSessions, or nil.
-func loadIdleSessions(facts workflow.Facts) (*topov1.HandOver, error) {
+func loadIdleSessions(facts workflow.Facts) (*topov1.Switchover, error) {
 	data, ok := facts.Data(factIdleSessions)
 	if !ok {
 		return nil, nil
 	}
-	out := new(topov1.HandOver)
+	out := new(topov1.Switchover)
 	if err := proto.Unmarshal(data, out); err != nil {
 		return nil, run.Permanent(fmt.Errorf("decode workflow fact %s: %w", factIdleSessions, err))
 	}
@@ -222,7 +222,7 @@ func loadIdleSessions(facts workflow.Facts) (*topov1.HandOver, error) {
 func (j *job) fenceByAgent(ctx context.Context, shard *survey.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
 	later := j.preattached && j.queue.hasWaiters() // repointing the old primary would slow down queued reparents
 	resp, err := shard.Agent(shard.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
-		Term: j.spec.Term, Drain: durationpb.New(drain), FollowLater: &later,
+		Term: j.spec.Term, Drain: durationpb.New(drain), DeferReplication: &later,
 	}))
 	if err == nil && resp.Msg.Position == nil {
 		err = errors.New("the agent did not report the final position")

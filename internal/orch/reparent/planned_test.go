@@ -107,20 +107,20 @@ func TestPlannedRecordsIdleSessions(t *testing.T) {
 	f.Do(a, func(s *orchtest.Server) { s.IdleSessions = []uint32{7, 9} })
 	_, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
-	want := &topov1.HandOver{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{7, 9}}}
-	if got := f.record().GetHandOver(); !proto.Equal(got, want) {
+	want := &topov1.Switchover{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{7, 9}}}
+	if got := f.record().GetSwitchover(); !proto.Equal(got, want) {
 		t.Errorf("idle sessions in term 2 = %v, want %v", got, want)
 	}
 	f.Do(b, func(s *orchtest.Server) { s.IdleSessions = []uint32{8} })
 	_, err = f.perform(reparent.Planned, to(a))
 	must(t, err)
-	if got := f.record().GetHandOver(); got.GetTerm() != 2 || !slices.Equal(got.GetIdle().GetIds(), []uint32{8}) {
+	if got := f.record().GetSwitchover(); got.GetTerm() != 2 || !slices.Equal(got.GetIdle().GetIds(), []uint32{8}) {
 		t.Errorf("idle sessions in term 3 = %v", got)
 	}
 	f.Do(a, (*orchtest.Server).Kill)
 	_, err = f.perform(reparent.Emergency, nil)
 	must(t, err)
-	if got := f.record().GetHandOver(); got != nil {
+	if got := f.record().GetSwitchover(); got != nil {
 		t.Errorf("idle sessions after a failover = %v, want none", got)
 	}
 }

@@ -113,8 +113,8 @@ func (r *revocation) dryRun(ctx context.Context) error {
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
 		r.ev.Stopped[alias] = recovery.ReportedPosition{Received: rep.Received, Applied: rep.Applied}
-		if _, unsure := t.Status.GetUnknowns()["replication.owed"]; unsure || rep.GetOwed() != "" {
-			r.ev.Stopped[alias] = recovery.ReportedPosition{Applied: rep.Applied, Required: rep.Owed, Incomplete: true}
+		if _, unsure := t.Status.GetUnknowns()["replication.owed"]; unsure || rep.GetRequiredPosition() != "" {
+			r.ev.Stopped[alias] = recovery.ReportedPosition{Applied: rep.Applied, Required: rep.RequiredPosition, Incomplete: true}
 		}
 	}
 	plan, err := r.decide()
@@ -267,7 +267,7 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 		if err != nil {
 			return err
 		}
-		got = recovery.ReportedPosition{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.Owed, Incomplete: resp.Msg.GetIncomplete()}
+		got = recovery.ReportedPosition{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.RequiredPosition, Incomplete: resp.Msg.GetIncomplete()}
 		if resp.Msg.ConfirmedFor != nil {
 			grantLeft = resp.Msg.GetConfirmedFor().AsDuration()
 		}
@@ -494,7 +494,7 @@ func (r *revocation) fenceRemotely(ctx context.Context, primary *topov1.Tablet, 
 	defer cancel()
 	if index := attempt % (len(r.replicas) + 1); index < len(r.replicas) {
 		by := r.replicas[index]
-		resp, err := r.shard.Agent(by).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.old, Patience: durationpb.New(drainFor)}))
+		resp, err := r.shard.Agent(by).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.old, GracePeriod: durationpb.New(drainFor)}))
 		if err != nil {
 			r.recordRemoteFence(ctx, wasWritable(err))
 			return false

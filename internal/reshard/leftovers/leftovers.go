@@ -127,8 +127,8 @@ func Find(ctx context.Context, d moves.Deps) (found []Orphan, unknown []string, 
 
 // checkMovement reports the pending cleanups of a movement, or the movement itself if it has no workflow.
 func (f *finder) checkMovement(m *reshardv1.Movement, owned bool) {
-	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
-		for _, d := range m.GetDebts() {
+	if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		for _, d := range m.GetPendingCleanups() {
 			if len(d.GetIndex()) > 0 {
 				f.add(Orphan{
 					Kind: PendingCleanup, Where: d.GetKeyspace() + "/" + d.GetShard(), What: fmt.Sprintf("tables %v, left by workflow %s, may lack indexes", d.GetIndex(), m.GetWorkflow()),
@@ -154,7 +154,7 @@ func (f *finder) checkMovement(m *reshardv1.Movement, owned bool) {
 }
 
 // discardPendingCleanup drops a pending cleanup after the agent has had time to perform it. Any tables that remain may belong to an application.
-func (f *finder) discardPendingCleanup(ctx context.Context, m *reshardv1.Movement, d *reshardv1.Debt) error {
+func (f *finder) discardPendingCleanup(ctx context.Context, m *reshardv1.Movement, d *reshardv1.PendingCleanup) error {
 	p, err := servers.FindPrimary(ctx, f.Topo, d.GetKeyspace(), d.GetShard())
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func (f *finder) discardPendingCleanup(ctx context.Context, m *reshardv1.Movemen
 		return errors.New("the shard's agent has one minute to clean up; retry later")
 	}
 	current, _, err := f.Topo.Movement(ctx, m.GetWorkflow())
-	if errors.Is(err, topo.ErrNotFound) || err == nil && current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+	if errors.Is(err, topo.ErrNotFound) || err == nil && current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		return nil // already done, and a new workflow may have reused the name
 	}
 	if err != nil {
@@ -220,7 +220,7 @@ func (f *finder) checkStreams(ctx context.Context, p *servers.Primary, conn *cli
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
 		}
-		if err == nil && m.GetLeg() <= generation {
+		if err == nil && m.GetGeneration() <= generation {
 			continue
 		}
 		f.add(Orphan{Kind: Stream, Where: p.Path(), What: "the stream " + id + " belongs to no workflow", Hint: "the shard's agent will remove it shortly"})
@@ -367,9 +367,9 @@ func (f *finder) checkAccountLock(ctx context.Context, p *servers.Primary) error
 		return fmt.Errorf("read agent status: %w", err)
 	}
 	serves := p.Shard.GetServing()
-	if s := resp.Msg.GetStatus(); s.Closed != nil && s.GetClosed() == serves {
+	if s := resp.Msg.GetStatus(); s.AppAccountLocked != nil && s.GetAppAccountLocked() == serves {
 		f.add(Orphan{
-			Kind: AccountLock, Where: p.Path(), What: fmt.Sprintf("shard serving: %v, but application account on primary %s locked: %v", serves, p.Tablet.GetAlias(), s.GetClosed()),
+			Kind: AccountLock, Where: p.Path(), What: fmt.Sprintf("shard serving: %v, but application account on primary %s locked: %v", serves, p.Tablet.GetAlias(), s.GetAppAccountLocked()),
 			Hint: "the agent corrects this within a second; if it persists, check the agent's log",
 		})
 	}

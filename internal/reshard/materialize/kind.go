@@ -90,7 +90,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := j.CheckTablets(ctx, sources, targets, []string{j.view.table}); err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed, Priority: j.spec.Priority}
+	m := &reshardv1.Movement{Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority}
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err
 	}

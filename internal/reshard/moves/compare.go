@@ -179,7 +179,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	if err := s.ClearMarkedConflicts(ctx); err != nil {
 		return err
 	}
-	return w.Set(factEqual, workflow.Number(int64(m.GetLeg())))
+	return w.Set(factEqual, workflow.Number(int64(m.GetGeneration())))
 }
 
 // rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The first round includes unverified rows. A hot row with a wrong value in a column that is never updated appears as unverified, and a stream with a backlog may write only the changed columns.

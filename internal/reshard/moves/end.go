@@ -124,7 +124,7 @@ func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
 	if err != nil {
 		return fact.Unknown
 	}
-	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED)
+	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
 }
 
 // cancelSteps returns the steps that undo createSteps. The movement record goes last, so that everything else can still be found.
@@ -223,19 +223,19 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		return j.deleteMovement(ctx, w)
 	}
 	m, rev, err := j.Movement(ctx)
-	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
+	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		return err
 	}
 	cancel := new(reshardv1.CancelArgs)
 	if _, err := w.CancelArgs(cancel); err != nil {
 		return err
 	}
-	m.State, m.Debts = reshardv1.MovementState_MOVEMENT_STATE_OWED.Enum(), nil
+	m.State, m.PendingCleanups = reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING.Enum(), nil
 	for _, e := range m.GetTargets() {
 		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
 			continue
 		}
-		d := &reshardv1.Debt{Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now()}
+		d := &reshardv1.PendingCleanup{Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now()}
 		switch {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)
@@ -248,7 +248,7 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		if j.ExtraCleanupTables != nil {
 			d.Drop = append(d.Drop, j.ExtraCleanupTables(w, e.GetShard(), cancel.GetKeepData())...)
 		}
-		m.Debts = append(m.Debts, d)
+		m.PendingCleanups = append(m.PendingCleanups, d)
 	}
 	return w.Act(ctx, j.ID, "leave the remaining cleanup to the agents", func(ctx context.Context) error {
 		_, err := j.Topo.PutMovement(ctx, m, rev, w.Fence()...)

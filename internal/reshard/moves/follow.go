@@ -40,7 +40,7 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if err := w.Set(factGeneration, workflow.Number(int64(m.GetLeg()))); err != nil {
+	if err := w.Set(factGeneration, workflow.Number(int64(m.GetGeneration()))); err != nil {
 		return err
 	}
 	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
@@ -91,7 +91,7 @@ func (j *Job) checkStreamHealthy(ctx context.Context, m *reshardv1.Movement, e *
 		return nil
 	}
 	err = errcode.New(errcode.RefusedByState, fmt.Sprintf("the stream from %s is stalled: %s", p.Path(), s.GetError()))
-	if s.GetNeverHeals() {
+	if s.GetErrorPermanent() {
 		return run.Permanent(err)
 	}
 	return err
@@ -108,7 +108,7 @@ func StreamStatus(ctx context.Context, agent interface {
 		return nil, err
 	}
 	for _, s := range resp.Msg.GetStatus().GetStreams().GetList() {
-		if s.GetWorkflow() == m.GetWorkflow() && s.GetLeg() == m.GetLeg() {
+		if s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration() {
 			return s, nil
 		}
 	}
@@ -196,10 +196,10 @@ func Await(ctx context.Context, ok func() error) error {
 func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
 	into, err := move.StreamsInto(m)
 	compares := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
-	if err != nil || compares || m.GetLeg() > 1 || !slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
+	if err != nil || compares || m.GetGeneration() > 1 || !slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
 		return err
 	}
-	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetLeg()) {
+	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) {
 		return nil
 	}
 	return run.Permanent(errcode.New(errcode.RefusedByState, "a merge of several shards must be verified before switching traffic; run `verify` first"))

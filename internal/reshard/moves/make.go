@@ -83,10 +83,10 @@ func (j *Job) announce(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	for _, other := range all {
-		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_OWED {
+		if conflict := move.Conflict(m, other); conflict != "" && other.GetWorkflow() != j.ID && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s is using the %s; wait for it to finish or cancel it", other.GetWorkflow(), conflict)))
 		}
-		for _, d := range other.GetDebts() {
+		for _, d := range other.GetPendingCleanups() {
 			if len(d.GetIndex()) > 0 && other.GetWorkflow() != j.ID {
 				continue // a pending index build drops no tables
 			}
@@ -101,7 +101,7 @@ func (j *Job) announce(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if old != nil {
-		if old.GetLeg() != 1 || !slices.Equal(ShardNames(old.GetSources()), ShardNames(m.GetSources())) || !slices.Equal(ShardNames(old.GetTargets()), ShardNames(m.GetTargets())) {
+		if old.GetGeneration() != 1 || !slices.Equal(ShardNames(old.GetSources()), ShardNames(m.GetSources())) || !slices.Equal(ShardNames(old.GetTargets()), ShardNames(m.GetTargets())) {
 			return run.Permanent(errcode.New(errcode.RefusedByState, "another movement with this name still exists in the topology; see `pelorus workflow doctor`"))
 		}
 		return nil // created by an earlier attempt, since names are unique
@@ -112,14 +112,14 @@ func (j *Job) announce(ctx context.Context, w *run.Work) error {
 }
 
 // isCleanupFor reports whether a pending cleanup applies to a shard.
-func isCleanupFor(e *reshardv1.MovementEnd, d *reshardv1.Debt) bool {
+func isCleanupFor(e *reshardv1.MovementEnd, d *reshardv1.PendingCleanup) bool {
 	return e.GetKeyspace() == d.GetKeyspace() && e.GetShard() == d.GetShard()
 }
 
 // deleteMovement removes the movement from the topology. It is the last action of a workflow.
 func (j *Job) deleteMovement(ctx context.Context, w *run.Work) error {
 	m, rev, err := j.Movement(ctx)
-	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED { // left by an earlier workflow with this name
+	if m == nil || err != nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING { // left by an earlier workflow with this name
 		return err
 	}
 	return w.Act(ctx, j.ID, "delete the movement", func(ctx context.Context) error { return j.Topo.DeleteMovement(ctx, j.ID, rev, w.Fence()...) })
@@ -132,7 +132,7 @@ func (j *Job) start(ctx context.Context, w *run.Work) error {
 		return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
 			for _, e := range m.GetTargets() {
 				if !j.EarlyIndexes {
-					e.Made, _ = facts.Texts(factCreated + e.GetShard())
+					e.CreatedTables, _ = facts.Texts(factCreated + e.GetShard())
 				}
 			}
 			m.State = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum()

@@ -240,7 +240,7 @@ func (j *Job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 	if err != nil || m == nil || !known {
 		return fact.Unknown
 	}
-	return fact.Of(int64(m.GetLeg()) > before)
+	return fact.Of(int64(m.GetGeneration()) > before)
 }
 
 // waitWritable waits until the newly serving shards accept writes.

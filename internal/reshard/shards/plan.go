@@ -36,7 +36,7 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Leg: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), FullSpeed: j.spec.FullSpeed}
+	m := &reshardv1.Movement{Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), NoThrottle: j.spec.NoThrottle}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err

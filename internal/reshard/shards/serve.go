@@ -86,7 +86,7 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 		if n := resp.Msg.GetPreparedXa(); n > 0 {
 			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)", n)))
 		}
-		idle, err := proto.Marshal(&topov1.HandOver{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
+		idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
 		if err != nil {
 			return err
 		}
@@ -174,8 +174,8 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	if !ok {
 		return run.Permanent(errors.New("the result of fencing the primary was not recorded"))
 	}
-	rec.HandOver = new(topov1.HandOver)
-	if err := proto.Unmarshal(data, rec.HandOver); err != nil {
+	rec.Switchover = new(topov1.Switchover)
+	if err := proto.Unmarshal(data, rec.Switchover); err != nil {
 		return run.Permanent(err)
 	}
 	rec.Term = proto.Uint64(rec.GetTerm() + 1)
@@ -205,7 +205,7 @@ func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 // acceptsWrites reports whether the status confirms that applications can log in and write.
 func acceptsWrites(s *tabletv1.FullStatus) bool {
 	server := s.GetServer()
-	return s != nil && s.Closed != nil && !s.GetClosed() && server != nil && server.ReadOnly != nil && !server.GetReadOnly()
+	return s != nil && s.AppAccountLocked != nil && !s.GetAppAccountLocked() && server != nil && server.ReadOnly != nil && !server.GetReadOnly()
 }
 
 // removeShards stops the old shards' servers, which could not be managed afterward, and then deletes their records. A shard whose servers cannot be stopped stays in the topology.

@@ -11,7 +11,7 @@ import (
 
 // TestAcceptsWrites checks that a status without the account lock or read_only field does not count as writable.
 func TestAcceptsWrites(t *testing.T) {
-	open := &tabletv1.FullStatus{Closed: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)}}
+	open := &tabletv1.FullStatus{AppAccountLocked: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)}}
 	if !acceptsWrites(open) {
 		t.Fatal("a writable primary was reported as not writable")
 	}

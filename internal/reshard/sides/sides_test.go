@@ -36,7 +36,7 @@ func newMergeFixture(t *testing.T, flavor string) *mergeFixture {
 		return &reshardv1.MovementEnd{Keyspace: proto.String("shop"), Shard: &shard, Database: proto.String("shop")}
 	}
 	m := &reshardv1.Movement{
-		Workflow: proto.String("shop.merge"), Leg: proto.Uint32(1), Sources: []*reshardv1.MovementEnd{end("-80"), end("80-")}, Targets: []*reshardv1.MovementEnd{end("-")},
+		Workflow: proto.String("shop.merge"), Generation: proto.Uint32(1), Sources: []*reshardv1.MovementEnd{end("-80"), end("80-")}, Targets: []*reshardv1.MovementEnd{end("-")},
 		Tables: []*reshardv1.MovedTable{{Name: proto.String("item"), OnSources: &reshardv1.Placement{Columns: []string{"owner"}}}},
 	}
 	var servers []*real.Server

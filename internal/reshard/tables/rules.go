@@ -99,7 +99,7 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 // Owner returns a workflow and a table that it is moving, if the change from before to after would reroute that table. Otherwise it returns empty strings.
 func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow, table string) {
 	for _, m := range moving {
-		if !move.AcrossKeyspaces(m) || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_OWED {
+		if !move.AcrossKeyspaces(m) || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			continue
 		}
 		for _, t := range m.GetTables() {

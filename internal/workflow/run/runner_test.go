@@ -537,13 +537,13 @@ func TestRepeatedDeclinesAreMerged(t *testing.T) {
 		decline("frozen by bob", 0)
 		list, err := j.List(t.Context(), run.Filter{Finished: true})
 		must(t, err)
-		if len(list) != 1 || list[0].GetTimes() != 3 || list[0].GetEvidence().GetDecision() != "frozen by bob" ||
+		if len(list) != 1 || list[0].GetDeclineCount() != 3 || list[0].GetEvidence().GetDecision() != "frozen by bob" ||
 			!list[0].GetCreatedAt().AsTime().Equal(began) || !list[0].GetUpdatedAt().AsTime().Equal(time.Now()) {
 			t.Errorf("kept: %v", list)
 		}
 		settle(run.DeclineMergeWindow)
 		decline("frozen", 1)
-		if list, err = j.List(t.Context(), run.Filter{Finished: true}); err != nil || len(list) != 2 || list[0].GetTimes() != 1 {
+		if list, err = j.List(t.Context(), run.Filter{Finished: true}); err != nil || len(list) != 2 || list[0].GetDeclineCount() != 1 {
 			t.Errorf("after a while: %v, %v", list, err)
 		}
 	})

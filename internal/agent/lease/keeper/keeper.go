@@ -43,7 +43,7 @@ type Config struct {
 	// Topo is a dedicated topology connection, so that other requests cannot delay a renewal.
 	Topo *topo.Topo
 	// RequestGrant requests a lease grant for a term from another tablet. See lease.Granted for the meaning of inferred. It returns an error if the tablet is unreachable.
-	RequestGrant func(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmReignResponse, inferred bool, err error)
+	RequestGrant func(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmLeadershipResponse, inferred bool, err error)
 	// Fence fences the server. Calls are serialized.
 	Fence func(ctx context.Context, term uint64, reason string)
 	// Changed is called when the result of Holds may have changed. It must not block.
@@ -376,7 +376,7 @@ func (k *Keeper) Report(unknowns map[string]string) *tabletv1.LeaseStatus {
 		s.Left = durationpb.New(v.LeaseEnd.Sub(now))
 	}
 	if v.Phase == lease.Leading && now < v.Until {
-		s.ReignLeft = durationpb.New(v.Until.Sub(now))
+		s.LeadershipLeft = durationpb.New(v.Until.Sub(now))
 	}
 	if len(v.Grants)+len(v.Refusals) > 0 {
 		s.Confirmations = confirmations(now, v)

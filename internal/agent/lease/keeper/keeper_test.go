@@ -61,12 +61,12 @@ func TestKeeper(t *testing.T) {
 			Now:     func() lease.Instant { return lease.Instant(time.Since(base)) },
 			Changed: func() {}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			Fence: func(context.Context, uint64, string) { fenced <- time.Since(base) },
-			RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
+			RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
 				if !confirms.Load() {
 					return nil, false, errors.New("peer unreachable")
 				}
 				lastGrant.Store(int64(time.Since(base)))
-				return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
+				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
 			},
 		})
 		done := make(chan struct{})
@@ -81,7 +81,7 @@ func TestKeeper(t *testing.T) {
 		confirms.Store(true)
 		store.silent.Store(true)
 		wait(30 * time.Second)
-		if s := k.Report(map[string]string{}); !k.Holds(1) || s.GetHeld() || s.GetTopologyReachable() || s.ReignLeft == nil || len(s.GetConfirmations().GetList()) != 2 {
+		if s := k.Report(map[string]string{}); !k.Holds(1) || s.GetHeld() || s.GetTopologyReachable() || s.LeadershipLeft == nil || len(s.GetConfirmations().GetList()) != 2 {
 			t.Errorf("confirmed by others for 30 s: holds %v, %v", k.Holds(1), s)
 		}
 

@@ -182,8 +182,8 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 		// On a busy machine this test may pause for longer than the default lease TTL.
 		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * reign.LeaseTTL, Topo: tp, Changed: func() {}, Log: log,
 		Fence: func(_ context.Context, _ uint64, why string) { t.Errorf("fenced: %s", why) },
-		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmReignResponse, bool, error) {
-			return &tabletv1.ConfirmReignResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
+		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
+			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
 		},
 	})
 	done := make(chan struct{})

@@ -105,11 +105,11 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			DiskFreeBytes: proto.Uint64(50 << 30), DiskTotalBytes: proto.Uint64(100 << 30), DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
 			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond), DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
 		},
-		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), Owed: proto.String("")},
+		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), RequiredPosition: proto.String("")},
 		SemiSync: &tabletv1.SemiSyncStatus{
 			Available: proto.Bool(true), SourceEnabled: proto.Bool(primary), ReplicaEnabled: proto.Bool(!primary && alias != Reader),
 			ReplicaActive: proto.Bool(!primary && alias != Reader), Clients: proto.Uint32(2), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1<<32 - 1),
-			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: proto.Bool(true), AckCount: proto.Uint32(1), Awaited: proto.Bool(false),
+			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: proto.Bool(true), AckCount: proto.Uint32(1), WaitingForAck: proto.Bool(false),
 		},
 		Redo:  &tabletv1.RedoStatus{Undecided: proto.Uint32(0), Failing: proto.Uint32(0), LastError: proto.String("")},
 		Host:  &tabletv1.HostStatus{BootId: proto.String("boot"), PausedFor: durationpb.New(0)},
@@ -121,7 +121,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			Configured: proto.Bool(true), SourceHost: proto.String("10.0.0.1"), SourcePort: proto.Uint32(3306), SourceUuid: proto.String(UUID(1)),
 			SourceServerId: proto.Uint32(1), Receiver: proto.String("Yes"), Applier: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
 			LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: &at, Applied: &at, AutoPosition: proto.Bool(true), Heartbeats: proto.Uint64(9),
-			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond), SilentFor: durationpb.New(100 * time.Millisecond), Held: proto.Bool(false), Owed: proto.String(""),
+			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond), SilentFor: durationpb.New(100 * time.Millisecond), Held: proto.Bool(false), RequiredPosition: proto.String(""),
 			Delay: durationpb.New(0), ApplierBlocked: proto.Bool(false),
 		}
 		st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(100 * time.Millisecond)}

@@ -172,6 +172,6 @@ func (s *Shard) DowngradeAgent(alias string) {
 		r.SilentFor, r.Held, r.Delay, r.ApplierBlocked = nil, nil, nil, nil
 	}
 	if ss := st.SemiSync; ss != nil {
-		ss.WaitNoReplica, ss.AckCount, ss.YesTx, ss.Awaited = nil, nil, nil, nil
+		ss.WaitNoReplica, ss.AckCount, ss.YesTx, ss.WaitingForAck = nil, nil, nil, nil
 	}
 }
