@@ -80,7 +80,7 @@ install_missing() {
 if [ "$what" = all ] || [ "$what" = bench ]; then
   scripts/fetch-mysql.sh >/dev/null
 fi
-if [ "$what" = all ] && ! cmp -s test/drivers/node/package-lock.json test/drivers/node/node_modules/.pelorus-lock; then
+if [ "$what" = all ] && ! cmp -s test/conformance/drivers/node/package-lock.json test/conformance/drivers/node/node_modules/.pelorus-lock; then
   echo "setup: installing the node driver that the tests run"
-  (cd test/drivers/node && npm ci --silent --no-audit --no-fund --ignore-scripts && cp package-lock.json node_modules/.pelorus-lock)
+  (cd test/conformance/drivers/node && npm ci --silent --no-audit --no-fund --ignore-scripts && cp package-lock.json node_modules/.pelorus-lock)
 fi

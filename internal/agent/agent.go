@@ -20,20 +20,18 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/pelorusdb/pelorus/internal/agent/accounts"
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/duty"
+	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
-	"github.com/pelorusdb/pelorus/internal/agent/memory"
-	"github.com/pelorusdb/pelorus/internal/agent/mover"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/peers"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	"github.com/pelorusdb/pelorus/internal/agent/resolve"
-	"github.com/pelorusdb/pelorus/internal/agent/status"
-	"github.com/pelorusdb/pelorus/internal/agent/vitals"
+	"github.com/pelorusdb/pelorus/internal/agent/statefile"
+	"github.com/pelorusdb/pelorus/internal/agent/streamer"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -69,8 +67,8 @@ type Agent struct {
 	srv *mysqld.Server
 	db  *dba.DB
 	// provisioner bootstraps the server. accountLock locks and unlocks its application account.
-	provisioner *accounts.Provisioner
-	accountLock *accounts.AccountLock
+	provisioner *bootstrap.Provisioner
+	accountLock *bootstrap.AccountLock
 	// op is a semaphore that serializes operations on the server.
 	op chan struct{}
 	// died signals that the server process has just exited.
@@ -85,20 +83,20 @@ type Agent struct {
 	rejoin *rejoin.Rejoin
 	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work cannot delay the fence.
 	fenceDB     *dba.DB
-	redo        *resolve.Resolver
-	streamer    *mover.Streamer
+	redo        *txresolver.Resolver
+	streamer    *streamer.Streamer
 	reconnector *repl.Reconnector
-	reader      *status.Reader
-	hub         *status.Hub
-	metrics     *status.Metrics
+	reader      *health.Reader
+	hub         *health.Hub
+	metrics     *health.Metrics
 	registry    *prometheus.Registry
 	started     time.Time
-	hostMonitor *vitals.HostMonitor
+	hostMonitor *health.HostMonitor
 	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
 
 	// stateFile holds the state that must survive an agent restart.
-	stateFile *memory.Store
+	stateFile *statefile.Store
 	// demoting counts the Demote calls in progress. Demote drains clients gracefully, so the reconcile loop does not fence the server while the count is positive.
 	demoting atomic.Int32
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
@@ -112,7 +110,7 @@ type Agent struct {
 	// grantedDB is the database on which the accounts have been granted privileges.
 	grantedDB string
 	// reconciled is the desired state applied by the last successful reconcile pass.
-	reconciled duty.DesiredState
+	reconciled DesiredState
 	view       *topo.ShardView
 	keyspace   *topov1.Keyspace
 	// latestShard is the shard record that was fetched when a request carried a newer term than view.
@@ -127,7 +125,7 @@ type Agent struct {
 	down    bool
 	primary string
 	// tempSource is the source that the server replicates from instead of the primary, or nil.
-	tempSource *duty.TempSource
+	tempSource *TempSource
 	// ready is true if the server has the role that the topology assigns to it.
 	ready     bool
 	lastError string
@@ -145,7 +143,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("invalid tablet configuration: %w", err)
 	}
-	lock, err := memory.Lock(ctx, cfg.Dir)
+	lock, err := statefile.Lock(ctx, cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -233,14 +231,14 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	if err != nil {
 		return nil, err
 	}
-	stateFile, err := memory.Open(cfg.Dir)
+	stateFile, err := statefile.Open(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
 	a := &Agent{
 		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile, started: time.Now(),
 		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), newTablet: make(chan bool, 1),
-		hub: status.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: vitals.NewHostMonitor(), hidden: hidden,
+		hub: health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(), hidden: hidden,
 		voter: lease.NewVoter(keeper.Boottime()), peers: peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
 	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
@@ -264,10 +262,10 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	}
 	dbConfig := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
-	a.provisioner, a.accountLock = accounts.NewProvisioner(a.db, creds, a.srv == nil), accounts.NewAccountLock(a.db, creds.App.User)
+	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil), bootstrap.NewAccountLock(a.db, creds.App.User)
 	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
-	a.reader = status.NewReader(a.db, dir, creds.App.User)
-	a.metrics = status.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
+	a.reader = health.NewReader(a.db, dir, creds.App.User)
+	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }
 
@@ -380,7 +378,7 @@ func (a *Agent) isReconciled() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.ownType &&
-		a.reconciled == duty.ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(a.tempSource, time.Now())
+		a.reconciled == ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(a.tempSource, time.Now())
 }
 
 // updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries to read it, so that the agent does not act without the keyspace's policy.
@@ -478,5 +476,5 @@ func (a *Agent) setStopped(down, persist bool) error {
 	a.mu.Lock()
 	a.down = down
 	a.mu.Unlock()
-	return a.stateFile.Update(func(st *memory.State) { st.Stopped = persist })
+	return a.stateFile.Update(func(st *statefile.State) { st.Stopped = persist })
 }

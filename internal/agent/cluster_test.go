@@ -23,7 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // shard is a test shard with real servers, in-process agents and an in-memory topology.

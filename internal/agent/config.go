@@ -14,7 +14,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
 // Config is the agent's startup configuration. Start from DefaultConfig.
@@ -71,7 +71,7 @@ func DefaultConfig() Config {
 	return Config{
 		Type: "replica", Listen: "127.0.0.1:15100", Host: "127.0.0.1",
 		ServerPort: 16000, ServerBind: "127.0.0.1", BufferPoolBytes: 128 << 20,
-		Lease: reign.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond, ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
+		Lease: leadership.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond, ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
 	}
 }
 

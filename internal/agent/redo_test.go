@@ -9,14 +9,14 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pelorusdb/pelorus/internal/agent/sidecar"
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestRedoRecovery kills a participant's server during two-shard commits. It recovers once by a restart and once by promoting a replica. Transactions with a commit decision must be applied and the others rolled back. No other session may write their rows in between.
@@ -65,7 +65,7 @@ func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 	}
 	s.t.Cleanup(func() { _ = c.Close() })
 	account := flavor.Account{User: s.creds.App.User, Password: s.creds.App.Password, Role: flavor.RoleApp}
-	statements := sidecar.PlanSidecar(sidecar.SidecarTables(), sidecar.SidecarSchema{}, sidecar.SidecarVersion)
+	statements := bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, bootstrap.SidecarVersion)
 	statements = append(append(statements, fl.CreateAccount(account)...), fl.Grants(account, "shop")...)
 	for _, sql := range statements {
 		if _, err := c.Exec(ctx, sql); err != nil {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/agent/duty"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -39,19 +38,19 @@ func (t rejoinAdapter) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServic
 func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 	a := t.agent
 	a.mu.Lock()
-	d := duty.ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
+	d := ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
 	a.mu.Unlock()
-	if d.Role != duty.RoleReplica {
+	if d.Role != RoleReplica {
 		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to replicate from: %s", d.Describe())
 	}
 	return rejoin.Primary{Alias: d.Primary, Host: d.Host, Port: d.Port, Term: d.Term}, nil
 }
 
 // advanceClone continues a pending replacement of the server's data. The new data may come from a different server, so cached server state is discarded.
-func (a *Agent) advanceClone(ctx context.Context, d duty.DesiredState) error {
+func (a *Agent) advanceClone(ctx context.Context, d DesiredState) error {
 	ctx, cancel := context.WithTimeout(ctx, cloneInstallTimeout)
 	defer cancel()
-	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == duty.RolePrimary)
+	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == RolePrimary)
 	if changed {
 		a.resetServerCache()
 	}

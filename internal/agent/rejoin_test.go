@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // readErrantFile reads the text of a file of saved transactions.

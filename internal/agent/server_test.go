@@ -19,14 +19,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/memory"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 func (m *member) dba(creds credentials.Credentials) *dba.DB {
@@ -422,10 +422,10 @@ func TestDemoteDownServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &Agent{cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true}
-	if a.stateFile, err = memory.Open(t.TempDir()); err != nil {
+	if a.stateFile, err = statefile.Open(t.TempDir()); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.stateFile.Update(func(st *memory.State) { st.Term = 4 }); err != nil {
+	if err := a.stateFile.Update(func(st *statefile.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
 	_, err = (&service{agent: a}).Demote(t.Context(), connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(4)}))
@@ -438,10 +438,10 @@ func TestDemoteDownServer(t *testing.T) {
 func TestDemoteDeadServer(t *testing.T) {
 	a := &Agent{cfg: Config{Alias: "zone1-101", Dir: t.TempDir()}, op: make(chan struct{}, 1), wake: make(chan struct{}, 1)}
 	var err error
-	if a.stateFile, err = memory.Open(a.cfg.Dir); err != nil {
+	if a.stateFile, err = statefile.Open(a.cfg.Dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.stateFile.Update(func(st *memory.State) { st.Term = 4 }); err != nil {
+	if err := a.stateFile.Update(func(st *statefile.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
 	s := &service{agent: a}
@@ -455,7 +455,7 @@ func TestDemoteDeadServer(t *testing.T) {
 		if connect.CodeOf(err) != connect.CodeUnavailable {
 			t.Errorf("demoted %v: error %v, want Unavailable", demoted, err)
 		}
-		again, err := memory.Open(a.cfg.Dir)
+		again, err := statefile.Open(a.cfg.Dir)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,12 +11,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/duty"
-	"github.com/pelorusdb/pelorus/internal/agent/memory"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	"github.com/pelorusdb/pelorus/internal/agent/schema"
+	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -72,7 +70,7 @@ func (s *service) checkTerm(ctx context.Context, term uint64) error {
 	if err := s.agent.validateTerm(ctx, term); err != nil {
 		return err
 	}
-	if err := s.agent.stateFile.Update(func(st *memory.State) { st.ObserveTerm(term, "") }); err != nil {
+	if err := s.agent.stateFile.Update(func(st *statefile.State) { st.ObserveTerm(term, "") }); err != nil {
 		return internalError(err)
 	}
 	if err := ctx.Err(); err != nil { // the caller left during the disk write; any other code would imply the operation had started
@@ -112,7 +110,7 @@ func internalError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, memory.ErrRevokedAgain):
+	case errors.Is(err, statefile.ErrRevokedAgain):
 		return connect.NewError(connect.CodeAborted, err)
 	}
 	return connect.NewError(connect.CodeInternal, err)
@@ -235,7 +233,7 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, pers
 // Promote makes the server the primary of a term.
 func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
 	a := s.agent
-	d := duty.DesiredState{Role: duty.RolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
+	d := DesiredState{Role: RolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
 	if d.Term == 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a promotion requires a term"))
 	}
@@ -253,11 +251,11 @@ func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.Pro
 }
 
 // ensurePromoted makes the server the primary of a term, unless the reconcile loop has already done so.
-func (a *Agent) ensurePromoted(ctx context.Context, rp *repl.Repl, d duty.DesiredState, wait time.Duration) (*tabletv1.PromoteResponse, error) {
+func (a *Agent) ensurePromoted(ctx context.Context, rp *repl.Repl, d DesiredState, wait time.Duration) (*tabletv1.PromoteResponse, error) {
 	if a.demoted(d.Term) {
 		return nil, fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
-	if err := a.stateFile.Update(func(st *memory.State) { st.ReleaseReceiver(d.Term) }); err != nil {
+	if err := a.stateFile.Update(func(st *statefile.State) { st.ReleaseReceiver(d.Term) }); err != nil {
 		return nil, err
 	}
 	a.lease.Campaign(d.Term, false) // acquire the lease while the server is prepared
@@ -334,12 +332,12 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 	if view != nil && (view.Shard.GetTerm() != term || view.Shard.GetPrimary() != a.cfg.Alias) {
 		return nil, toRPCError(fmt.Errorf("the shard record names %s as primary in term %d: %w", view.Shard.GetPrimary(), view.Shard.GetTerm(), repl.ErrRefused))
 	}
-	if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.DemotedTerm = 0 }); err != nil {
+	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.DemotedTerm = 0 }); err != nil {
 		return nil, internalError(err)
 	}
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
-		d := duty.ComputeDesiredState(a.cfg.Alias, view, keyspace, memory.State{})
-		if d.Role != duty.RolePrimary {
+		d := ComputeDesiredState(a.cfg.Alias, view, keyspace, statefile.State{})
+		if d.Role != RolePrimary {
 			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Reason, repl.ErrRefused)
 		}
 		err := a.ensurePrimary(ctx, rp, d)
@@ -368,10 +366,10 @@ func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.S
 			source.Temporary = view.Shard.GetPrimary() != req.Msg.GetSourceAlias()
 		}
 		held := a.stateFile.State().ReceiverHeld(term)
-		if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.ReleaseReceiver(term) }); err != nil {
+		if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.ReleaseReceiver(term) }); err != nil {
 			return internalError(err)
 		}
-		a.setTempSource(&duty.TempSource{Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
+		a.setTempSource(&TempSource{Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
 		a.markReplica(req.Msg.GetSourceAlias())
 		if rp.ReplicationDeferred(term) { // the reconcile loop sets the source shortly
 			return nil
@@ -392,7 +390,7 @@ func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv
 		return nil, err
 	}
 	// Stop granting leases for this term first, regardless of the server's state.
-	if err := a.stateFile.Revoke(func(st *memory.State) {
+	if err := a.stateFile.Revoke(func(st *statefile.State) {
 		st.RevokedTerm, st.HeldPlus1 = max(st.RevokedTerm, term), max(st.HeldPlus1, term+1)
 	}); err != nil {
 		return nil, internalError(err)
@@ -418,7 +416,7 @@ func (s *service) StartReceiver(ctx context.Context, req *connect.Request[tablet
 		return nil, err
 	}
 	a.setTempSource(nil)
-	if err := a.stateFile.UndoRevoke(revocations, func(st *memory.State) { st.HeldPlus1 = 0 }); err != nil {
+	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.HeldPlus1 = 0 }); err != nil {
 		return nil, internalError(err)
 	}
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error { return rp.StartReceiver(ctx) })
@@ -502,7 +500,7 @@ func (s *service) GetSchema(ctx context.Context, req *connect.Request[tabletv1.G
 	database := s.agent.database()
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
-		out.Tables, err = schema.DescribeSchema(ctx, c, database, req.Msg.GetTables())
+		out.Tables, err = DescribeSchema(ctx, c, database, req.Msg.GetTables())
 		return err
 	})
 	if err != nil {

@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 
-	"github.com/pelorusdb/pelorus/internal/agent/mover"
+	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -11,14 +11,14 @@ import (
 )
 
 // newStreamer creates the component that streams this shard's rows to other shards.
-func (a *Agent) newStreamer() *mover.Streamer {
+func (a *Agent) newStreamer() *streamer.Streamer {
 	dialLocal := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 		return func(ctx context.Context, initial []string) (*client.Conn, error) {
 			c := a.db.As(as.User, as.Password)
 			return client.Dial(ctx, client.Config{Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial})
 		}
 	}
-	return mover.New(mover.Config{
+	return streamer.New(streamer.Config{
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream, IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: dialLocal(a.creds.DBA), DialCleanup: dialLocal(a.creds.Stream),
 	})

@@ -7,16 +7,16 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/pelorusdb/pelorus/internal/agent/resolve"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
 // newResolver creates the resolver that completes cross-shard transactions on this server.
-func (a *Agent) newResolver() *resolve.Resolver {
+func (a *Agent) newResolver() *txresolver.Resolver {
 	local := a.db.As(a.creds.App.User, a.creds.App.Password)
-	return resolve.New(resolve.Config{
-		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream, Shards: resolve.Primaries{Topo: a.topo},
-		Log: a.log, Timings: resolve.DefaultTimings(), Registerer: a.registry,
+	return txresolver.New(txresolver.Config{
+		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream, Shards: txresolver.Primaries{Topo: a.topo},
+		Log: a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry,
 	})
 }
 
@@ -49,9 +49,9 @@ func (s *service) DiscardTransaction(ctx context.Context, req *connect.Request[t
 
 func transactionError(err error) error {
 	switch {
-	case errors.Is(err, resolve.ErrNotPrimary), errors.Is(err, resolve.ErrInUse):
+	case errors.Is(err, txresolver.ErrNotPrimary), errors.Is(err, txresolver.ErrInUse):
 		return connect.NewError(connect.CodeFailedPrecondition, err)
-	case errors.Is(err, resolve.ErrNoTransaction):
+	case errors.Is(err, txresolver.ErrNoTransaction):
 		return connect.NewError(connect.CodeNotFound, err)
 	}
 	return toRPCError(err)

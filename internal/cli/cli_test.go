@@ -18,7 +18,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 // run runs a command line and returns its exit code and output.
@@ -39,8 +38,8 @@ func TestUsageErrors(t *testing.T) {
 		{"topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
 	} {
 		code, out, errOut := run(t, "", args...)
-		if code != console.ExitUsage || out != "" {
-			t.Errorf("%v: exit code %d, output %q, want %d and none", args, code, out, console.ExitUsage)
+		if code != ExitUsage || out != "" {
+			t.Errorf("%v: exit code %d, output %q, want %d and none", args, code, out, ExitUsage)
 		}
 		if !strings.HasPrefix(errOut, "pelorus: ") {
 			t.Errorf("%v: unexpected error output %q", args, errOut)
@@ -63,7 +62,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk((&App{new(console.Console)}).root())
+	walk((&App{new(Console)}).root())
 	if n < 50 {
 		t.Errorf("only %d commands", n)
 	}
@@ -83,7 +82,7 @@ func TestReadCommandsSupportJSON(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk((&App{new(console.Console)}).root())
+	walk((&App{new(Console)}).root())
 }
 
 func TestEscapeKeyRanges(t *testing.T) {
@@ -152,19 +151,19 @@ func TestClient(t *testing.T) {
 	}
 
 	code, _, errOut = run(t, "", "--control", addr, "keyspace", "delete", "commerce")
-	if code != console.ExitRefused || errOut != "pelorus: keyspace commerce still has shards\n" {
+	if code != ExitRefused || errOut != "pelorus: keyspace commerce still has shards\n" {
 		t.Errorf("exit code %d, %q", code, errOut)
 	}
 
 	srv.Close()
 	code, _, errOut = run(t, "", "--control", addr, "keyspace", "list")
-	if code != console.ExitFailed || !strings.Contains(errOut, "cannot reach the control node") {
+	if code != ExitFailed || !strings.Contains(errOut, "cannot reach the control node") {
 		t.Errorf("without control: exit code %d, %q", code, errOut)
 	}
 }
 
 func TestFromEnvironment(t *testing.T) {
-	cmd := (&App{new(console.Console)}).topoCommand()
+	cmd := (&App{new(Console)}).topoCommand()
 	env := map[string]string{"PELORUS_TOPO_CLIENT_PORT": "17001", "PELORUS_TOPO_DATA_DIR": "/from/env"}
 	if err := cmd.ParseFlags([]string{"--data-dir", "/from/flag"}); err != nil {
 		t.Fatal(err)
@@ -180,7 +179,7 @@ func TestFromEnvironment(t *testing.T) {
 		t.Errorf("a flag must win over the environment: %s", dir)
 	}
 	env["PELORUS_TOPO_PEER_PORT"] = "many"
-	if err := fromEnvironment(cmd.Flags(), "topo", lookup); console.ExitCode(err) != console.ExitUsage {
+	if err := fromEnvironment(cmd.Flags(), "topo", lookup); ExitCode(err) != ExitUsage {
 		t.Errorf("a wrong value in the environment: %v", err)
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) tabletClone() *cobra.Command {
@@ -19,11 +18,11 @@ func (a *App) tabletClone() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
-		Args:    console.ExactArgs("ALIAS"),
+		Args:    ExactArgs("ALIAS"),
 		Long:    "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, which exist only on this tablet, are saved to a file first\n(see `pelorus tablet extra`). The old data is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command returns immediately, and the clone runs as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: console.FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(console.CurrentUser())}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
+			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(CurrentUser())}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
 			if err != nil {
 				return err
 			}
@@ -44,7 +43,7 @@ func (a *App) tabletErrant() *cobra.Command {
 			if len(args) == 2 {
 				return a.printErrantFile(cmd, args[0], args[1])
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant, &controlv1.ListErrantRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant, &controlv1.ListErrantRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -65,7 +64,7 @@ func (a *App) tabletErrant() *cobra.Command {
 // aliasAndName validates the arguments ALIAS [NAME].
 func aliasAndName(cmd *cobra.Command, args []string) error {
 	if len(args) < 1 || len(args) > 2 {
-		return console.Usagef("%s takes ALIAS and an optional NAME, got %d arguments", cmd.CommandPath(), len(args))
+		return Usagef("%s takes ALIAS and an optional NAME, got %d arguments", cmd.CommandPath(), len(args))
 	}
 	return nil
 }
@@ -83,7 +82,7 @@ func formatErrantTables(f *tabletv1.ErrantFile) string {
 func (a *App) printErrantFile(cmd *cobra.Command, alias, name string) error {
 	var offset uint64
 	for {
-		res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant, &controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
+		res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant, &controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
 		if err != nil {
 			return err
 		}

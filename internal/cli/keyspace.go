@@ -9,14 +9,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 // durabilityAuto is displayed for a keyspace that has no explicit durability policy.
 const durabilityAuto = "auto"
 
 func formatDurability(d topov1.Durability) string {
-	return cmp.Or(console.FormatEnum(d.String(), "DURABILITY_"), durabilityAuto)
+	return cmp.Or(FormatEnum(d.String(), "DURABILITY_"), durabilityAuto)
 }
 
 const durabilityHelp = "durability policy: none, semi_sync or cross_cell; with none, a failover can lose commits (if never set: " + durabilityAuto + ", which uses semi_sync in shards where two replicas can acknowledge)"
@@ -27,13 +26,13 @@ func parseDurability(word string) (*topov1.Durability, error) {
 	}
 	v, ok := topov1.Durability_value["DURABILITY_"+strings.ToUpper(strings.ReplaceAll(word, "-", "_"))]
 	if !ok || v == 0 {
-		return nil, console.Usagef("invalid durability %q: must be none, semi_sync or cross_cell", word)
+		return nil, Usagef("invalid durability %q: must be none, semi_sync or cross_cell", word)
 	}
 	return topov1.Durability(v).Enum(), nil
 }
 
 func (a *App) keyspaceCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "keyspace", Short: "Manage keyspaces", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "keyspace", Short: "Manage keyspaces", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.keyspaceCreate(), a.keyspaceList(), a.keyspaceShow(), a.keyspaceSet(), a.keyspaceDelete())
 	return cmd
 }
@@ -45,16 +44,16 @@ func (a *App) keyspaceCreate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE", Short: "Create a keyspace and, optionally, its shards",
 		Example: "  pelorus keyspace create commerce --shards=-80,80- --durability semi_sync",
-		Args:    console.ExactArgs("KEYSPACE"),
+		Args:    ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := parseDurability(durability)
 			if err != nil {
 				return err
 			}
 			req := &controlv1.CreateKeyspaceRequest{
-				Name: &args[0], DbName: console.FlagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards, IfNotExists: &ifNotExists,
+				Name: &args[0], DbName: FlagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards, IfNotExists: &ifNotExists,
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.CreateKeyspace, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.CreateKeyspace, req)
 			if err != nil {
 				return err
 			}
@@ -71,9 +70,9 @@ func (a *App) keyspaceCreate() *cobra.Command {
 
 func (a *App) keyspaceList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List keyspaces", Args: console.NoArgs,
+		Use: "list", Short: "List keyspaces", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
 			if err != nil {
 				return err
 			}
@@ -94,16 +93,16 @@ func (a *App) keyspaceTable(list []*topov1.Keyspace) error {
 		if db == "" {
 			db = k.GetName()
 		}
-		rows = append(rows, []string{k.GetName(), db, formatDurability(k.GetDurability()), console.FormatTime(k.GetCreatedAt())})
+		rows = append(rows, []string{k.GetName(), db, formatDurability(k.GetDurability()), FormatTime(k.GetCreatedAt())})
 	}
 	return a.Table([]string{"KEYSPACE", "DATABASE", "DURABILITY", "CREATED"}, rows)
 }
 
 func (a *App) keyspaceShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Show a keyspace and its shards", Args: console.ExactArgs("KEYSPACE"),
+		Use: "show KEYSPACE", Short: "Show a keyspace and its shards", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -126,16 +125,16 @@ func (a *App) keyspaceSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set KEYSPACE", Short: "Change a keyspace's durability policy",
 		Example: "  pelorus keyspace set commerce --durability cross_cell",
-		Args:    console.ExactArgs("KEYSPACE"),
+		Args:    ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := parseDurability(durability)
 			if err != nil {
 				return err
 			}
 			if d == nil {
-				return console.Usagef("nothing to change: specify --durability")
+				return Usagef("nothing to change: specify --durability")
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
 			if err != nil {
 				return err
 			}
@@ -152,10 +151,10 @@ func (a *App) keyspaceDelete() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete KEYSPACE", Short: "Delete a keyspace from the topology, keeping its servers and data",
 		Example: "  pelorus keyspace delete staging --recursive",
-		Args:    console.ExactArgs("KEYSPACE"),
+		Args:    ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.DeleteKeyspaceRequest{Name: &args[0], Recursive: &recursive, Force: &force}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.DeleteKeyspace, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.DeleteKeyspace, req)
 			if err != nil {
 				return err
 			}

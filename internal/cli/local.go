@@ -16,9 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -29,7 +27,7 @@ const localStopTimeout = 2 * time.Minute
 
 func (a *App) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: console.HelpOnly,
+		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: HelpOnly,
 		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
 	cmd.AddCommand(a.upCommand(), a.downCommand(), a.psCommand(), a.addShardsCommand(), a.addTabletCommand(), a.restartCommand())
@@ -51,19 +49,19 @@ func (a *App) upCommand() *cobra.Command {
 		Example: "  pelorus up\n" +
 			"  pelorus up --detach --flavor mariadb --replicas 1\n" +
 			"  pelorus up --config examples/shop/cluster.yaml",
-		Args: console.NoArgs,
+		Args: NoArgs,
 		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready contains a cluster, it is restarted with its existing data.\n\nBy default the command stays in the foreground, restarts processes that exit, and\nstops the cluster on Ctrl-C or when the terminal closes.\n\nWith --detach the processes are not supervised. Use " + "`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " + "`pelorus local restart NAME`" + " to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nIf startup fails or is interrupted, the command stops the processes it started.\nThe data is kept, and the next start resumes from there.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)
 			if err != nil {
-				return &console.CodedError{Code: console.ExitUsage, Err: err}
+				return &CodedError{Code: ExitUsage, Err: err}
 			}
 			return a.up(cmd.Context(), o, f.detach)
 		},
 	}
 	fl := cmd.Flags()
 	fl.StringVar(&f.dir, "dir", defaultDir, "directory of the local cluster")
-	fl.StringVar(&f.flavor, "flavor", shape.FlavorAuto, "server flavor: auto, mysql or mariadb")
+	fl.StringVar(&f.flavor, "flavor", devcluster.FlavorAuto, "server flavor: auto, mysql or mariadb")
 	fl.StringVar(&f.mysqld, "mysqld", "", "path to the mysqld or mariadbd binary (default: detect the installed one)")
 	fl.StringVar(&f.config, "config", "", "YAML file that defines the cluster (keys: flavor, cells, gateways, controls, server_options, keyspaces)")
 	fl.StringVar(&f.keyspace, "keyspace", "commerce", "name of the keyspace to create")
@@ -107,7 +105,7 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 		return o, err
 	}
 	// Validate the given flags now, using defaults for the rest. An invalid value is then a usage error even if the directory already contains a cluster.
-	spec := shape.DefaultConfig()
+	spec := devcluster.DefaultConfig()
 	if o.Spec != nil {
 		spec = *o.Spec
 	}
@@ -167,13 +165,13 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) er
 	case changed("config") && anyShort:
 		return fmt.Errorf("--config cannot be combined with --%s", strings.Join(short, ", --"))
 	case changed("config"):
-		spec, err := shape.LoadConfig(f.config)
+		spec, err := devcluster.LoadConfig(f.config)
 		o.Spec = &spec
 		return err
 	case !anyShort:
 		return nil
 	}
-	k := shape.KeyspaceConfig{Name: f.keyspace, Shards: f.shards, Replicas: &f.replicas}
+	k := devcluster.KeyspaceConfig{Name: f.keyspace, Shards: f.shards, Replicas: &f.replicas}
 	for _, file := range []struct {
 		in  string
 		out *string
@@ -187,8 +185,8 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) er
 		}
 		*file.out = path
 	}
-	spec := shape.DefaultConfig()
-	spec.Keyspaces = []shape.KeyspaceConfig{k}
+	spec := devcluster.DefaultConfig()
+	spec.Keyspaces = []devcluster.KeyspaceConfig{k}
 	o.Spec = &spec
 	return nil
 }
@@ -230,8 +228,8 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 	if own, err := filepath.Abs(defaultDir); err != nil || own != c.Dir {
 		dir = " --dir " + c.Dir
 	}
-	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n", c.Took.Seconds(), console.Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
-		console.Pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
+	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n", c.Took.Seconds(), Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
+		Pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
@@ -252,7 +250,7 @@ func (a *App) downCommand() *cobra.Command {
 		Use: "down", Short: "Stop the local cluster",
 		Example: "  pelorus down\n" +
 			"  pelorus down --purge",
-		Args: console.NoArgs,
+		Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			err := devcluster.Down(cmd.Context(), o, a.Out)
 			if errors.Is(err, devcluster.ErrNoCluster) {
@@ -270,7 +268,7 @@ func (a *App) downCommand() *cobra.Command {
 func (a *App) psCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
-		Use: "ps", Short: "List the processes of the local cluster", Args: console.NoArgs,
+		Use: "ps", Short: "List the processes of the local cluster", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list, err := devcluster.List(cmd.Context(), dir)
 			if err != nil {
@@ -309,13 +307,13 @@ func (a *App) addShardsCommand() *cobra.Command {
 	var dir string
 	var replicas int
 	cmd := &cobra.Command{
-		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard", Args: console.ExactArgs("KEYSPACE", "RANGES"),
+		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard", Args: ExactArgs("KEYSPACE", "RANGES"),
 		Example: "  pelorus local add-shards commerce -40,40-80",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names := strings.Split(args[1], ",")
 			for _, name := range names {
 				if _, err := vindex.ParseShardName(name); err != nil {
-					return &console.CodedError{Code: console.ExitUsage, Err: err}
+					return &CodedError{Code: ExitUsage, Err: err}
 				}
 			}
 			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.Out))
@@ -331,14 +329,14 @@ func (a *App) addTabletCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add-tablet KEYSPACE/SHARD", Short: "Add a tablet to a shard",
 		Example: "  pelorus local add-tablet commerce/-80 --type rdonly",
-		Args:    console.ExactArgs("KEYSPACE/SHARD"),
+		Args:    ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !slices.Contains([]string{"replica", "rdonly", "spare", "drained"}, typ) {
-				return console.Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
+				return Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
 			}
 			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.Out)
 			if err != nil {
@@ -359,7 +357,7 @@ func (a *App) restartCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restart NAME", Short: "Restart one process of the local cluster",
 		Example: "  pelorus local restart gateway-1",
-		Args:    console.ExactArgs("NAME"),
+		Args:    ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.Out))
 		},
@@ -375,9 +373,9 @@ func localError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrConfigMismatch), errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
-		return &console.CodedError{Code: console.ExitRefused, Err: err}
+		return &CodedError{Code: ExitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
-		return &console.CodedError{Code: console.ExitUsage, Err: err}
+		return &CodedError{Code: ExitUsage, Err: err}
 	}
 	return err
 }
@@ -401,7 +399,7 @@ func (a *App) readFile(path string) (string, error) {
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
-			return "", &console.CodedError{Code: console.ExitUsage, Err: err}
+			return "", &CodedError{Code: ExitUsage, Err: err}
 		}
 		defer f.Close()
 		in = f
@@ -411,7 +409,7 @@ func (a *App) readFile(path string) (string, error) {
 		return "", fmt.Errorf("read %s: %w", path, err)
 	}
 	if len(b) > limit {
-		return "", console.Usagef("%s is larger than %d bytes", path, limit)
+		return "", Usagef("%s is larger than %d bytes", path, limit)
 	}
 	return string(b), nil
 }

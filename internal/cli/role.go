@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 )
@@ -24,17 +23,17 @@ func (a *App) roleCommand(role, short string, flags func(*pflag.FlagSet), valida
 		Short:   short,
 		Long:    short + ".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") + ". Flags take precedence.",
 		GroupID: groupRoles,
-		Args:    console.NoArgs,
+		Args:    NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := fromEnvironment(cmd.Flags(), role, os.LookupEnv); err != nil {
 				return err
 			}
 			if err := validate(); err != nil {
-				return &console.CodedError{Code: console.ExitUsage, Err: err}
+				return &CodedError{Code: ExitUsage, Err: err}
 			}
 			log, err := obs.NewLogger(a.Err, logs, slog.String("role", role))
 			if err != nil {
-				return &console.CodedError{Code: console.ExitUsage, Err: err}
+				return &CodedError{Code: ExitUsage, Err: err}
 			}
 			ctx := cmd.Context()
 			if err := run(ctx, log); err != nil && !(ctx.Err() != nil && errors.Is(err, ctx.Err())) {
@@ -64,7 +63,7 @@ func fromEnvironment(flags *pflag.FlagSet, role string, lookup func(string) (str
 		}
 	})
 	if len(errs) > 0 {
-		return &console.CodedError{Code: console.ExitUsage, Err: errors.Join(errs...)}
+		return &CodedError{Code: ExitUsage, Err: errors.Join(errs...)}
 	}
 	return nil
 }

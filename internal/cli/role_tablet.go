@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pelorusdb/pelorus/internal/agent"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*pflag.FlagSet) {
@@ -59,7 +58,7 @@ func (a *App) tabletRole() *cobra.Command {
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("alias") && os.Getenv(envName("tablet", "alias")) == "" {
-			return console.HelpOnly(cmd, args)
+			return HelpOnly(cmd, args)
 		}
 		return run(cmd, args)
 	}

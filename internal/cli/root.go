@@ -12,13 +12,10 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
-
-	"github.com/pelorusdb/pelorus/internal/cli/console"
-	"github.com/pelorusdb/pelorus/internal/cli/orchcmd"
 )
 
 // App holds the state of one invocation.
-type App struct{ *console.Console }
+type App struct{ *Console }
 
 // Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored, as under nohup) cancel the command's context. A second signal terminates the process.
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
@@ -34,7 +31,7 @@ func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 
 // Run is like Main but does not handle signals.
 func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
-	a := &App{&console.Console{Name: os.Args[0], In: in, Out: out, Err: errOut}}
+	a := &App{&Console{Name: os.Args[0], In: in, Out: out, Err: errOut}}
 	root := a.root()
 	root.SetArgs(escapeKeyRanges(args))
 	root.SetIn(in)
@@ -42,9 +39,9 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer
 	root.SetErr(errOut)
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		fmt.Fprintln(errOut, console.FormatError(err))
+		fmt.Fprintln(errOut, FormatError(err))
 	}
-	return console.ExitCode(err)
+	return ExitCode(err)
 }
 
 // Command groups in the help output.
@@ -64,27 +61,27 @@ func (a *App) root() *cobra.Command {
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return console.Usagef("unknown command %q; see `pelorus help`", args[0])
+				return Usagef("unknown command %q; see `pelorus help`", args[0])
 			}
 			return cmd.Help()
 		},
 	}
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return console.Usagef("%v; see `%s --help`", err, cmd.CommandPath())
+		return Usagef("%v; see `%s --help`", err, cmd.CommandPath())
 	})
 	root.CompletionOptions.HiddenDefaultCmd = true
-	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"}, &cobra.Group{ID: console.GroupCluster, Title: "Cluster management:"},
+	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"}, &cobra.Group{ID: GroupCluster, Title: "Cluster management:"},
 		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
-	flags.StringVar(&a.ControlAddr, "control", console.EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"), "HOST:PORT of a control node (env PELORUS_CONTROL)")
+	flags.StringVar(&a.ControlAddr, "control", EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"), "HOST:PORT of a control node (env PELORUS_CONTROL)")
 	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
-	flags.DurationVar(&a.Timeout, "timeout", console.DefaultTimeout, "maximum time to wait for a response from the control node")
+	flags.DurationVar(&a.Timeout, "timeout", DefaultTimeout, "maximum time to wait for a response from the control node")
 	up, down := a.upCommand(), a.downCommand() // shortcuts for `local up` and `local down`
 	up.GroupID, down.GroupID = groupLocal, groupLocal
 	root.AddCommand(up, down, a.localCommand())
 	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(), a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
-	root.AddCommand(orchcmd.OpsCommands(a.Console)...)
+	root.AddCommand(OpsCommands(a.Console)...)
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.versionCommand())

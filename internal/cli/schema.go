@@ -10,15 +10,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) vschemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: GroupCluster, RunE: HelpOnly}
 	show := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: console.ExactArgs("KEYSPACE"),
+		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -32,16 +31,16 @@ func (a *App) vschemaCommand() *cobra.Command {
 	apply := &cobra.Command{
 		Use: "apply KEYSPACE", Short: "Validate and replace a keyspace's vschema",
 		Example: "  pelorus vschema apply commerce --file vschema.json",
-		Args:    console.ExactArgs("KEYSPACE"),
+		Args:    ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if file == "" {
-				return console.Usagef("--file is required (use - for standard input)")
+				return Usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
 				return err
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplyVSchema, &controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplyVSchema, &controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -59,11 +58,11 @@ func (a *App) vschemaCommand() *cobra.Command {
 }
 
 func (a *App) routingRulesCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: GroupCluster, RunE: HelpOnly}
 	show := &cobra.Command{
-		Use: "show", Short: "Print the routing rules", Args: console.NoArgs,
+		Use: "show", Short: "Print the routing rules", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.GetRoutingRules, &controlv1.GetRoutingRulesRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetRoutingRules, &controlv1.GetRoutingRulesRequest{})
 			if err != nil {
 				return err
 			}
@@ -77,16 +76,16 @@ func (a *App) routingRulesCommand() *cobra.Command {
 	apply := &cobra.Command{
 		Use: "apply", Short: "Validate and replace the routing rules",
 		Example: "  pelorus routing-rules apply --file rules.json",
-		Args:    console.NoArgs,
+		Args:    NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
-				return console.Usagef("--file is required (use - for standard input)")
+				return Usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
 				return err
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &doc, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -104,7 +103,7 @@ func (a *App) routingRulesCommand() *cobra.Command {
 }
 
 func (a *App) schemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "schema", Short: "Show and change table definitions", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "schema", Short: "Show and change table definitions", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.schemaShow(), a.schemaApply())
 	return cmd
 }
@@ -113,10 +112,10 @@ func (a *App) schemaShow() *cobra.Command {
 	var shard string
 	var tables []string
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: console.ExactArgs("KEYSPACE"),
+		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.GetSchemaRequest{Keyspace: &args[0], Shard: console.FlagIfSet(cmd, "shard", shard), Tables: tables}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetSchema, req)
+			req := &controlv1.GetSchemaRequest{Keyspace: &args[0], Shard: FlagIfSet(cmd, "shard", shard), Tables: tables}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetSchema, req)
 			if err != nil {
 				return err
 			}
@@ -149,7 +148,7 @@ func (a *App) schemaApply() *cobra.Command {
 			"in parallel. The change is not atomic: each shard stops at its first error. The output\n" +
 			"shows how far each shard got; use --shards to retry on those that failed.",
 		Example: "  pelorus schema apply commerce --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
-		Args:    console.ExactArgs("KEYSPACE"),
+		Args:    ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
 			if err != nil {
@@ -158,7 +157,7 @@ func (a *App) schemaApply() *cobra.Command {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = schemaApplyTimeout
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema, &controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema, &controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -188,13 +187,13 @@ const schemaApplyTimeout = 7 * 24 * time.Hour
 func (a *App) readStatements(sql, file string) (string, error) {
 	switch {
 	case sql != "" && file != "":
-		return "", console.Usagef("--sql and --file are mutually exclusive")
+		return "", Usagef("--sql and --file are mutually exclusive")
 	case sql != "":
 		return sql, nil
 	case file != "":
 		return a.readFile(file)
 	}
-	return "", console.Usagef("either --sql or --file is required")
+	return "", Usagef("either --sql or --file is required")
 }
 
 func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
@@ -212,7 +211,7 @@ func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 }
 
 func (a *App) userCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Manage the users that can log in to gateways", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "user", Short: "Manage the users that can log in to gateways", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userDelete())
 	return cmd
 }
@@ -224,12 +223,12 @@ func (a *App) userSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or update a user",
 		Example: "  pelorus user set app --password-file app.pw --keyspaces commerce",
-		Args:    console.ExactArgs("NAME"),
+		Args:    ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: console.FlagIfSet(cmd, "read-only", readOnly)}
+			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: FlagIfSet(cmd, "read-only", readOnly)}
 			if cmd.Flags().Changed("keyspaces") {
 				if strings.Join(keyspaces, "") == "" {
-					return console.Usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
+					return Usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
 				}
 				if slices.Equal(keyspaces, []string{"*"}) {
 					keyspaces = nil
@@ -246,11 +245,11 @@ func (a *App) userSet() *cobra.Command {
 				}
 				password := strings.TrimRight(text, "\r\n")
 				if password == "" {
-					return console.Usagef("password file %s is empty; use --no-password to remove the user's password", passwordFile)
+					return Usagef("password file %s is empty; use --no-password to remove the user's password", passwordFile)
 				}
 				req.Password = &password
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Users.SetUser, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Users.SetUser, req)
 			if err != nil {
 				return err
 			}
@@ -267,9 +266,9 @@ func (a *App) userSet() *cobra.Command {
 
 func (a *App) userList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List users", Args: console.NoArgs,
+		Use: "list", Short: "List users", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Users.ListUsers, &controlv1.ListUsersRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Users.ListUsers, &controlv1.ListUsersRequest{})
 			if err != nil {
 				return err
 			}
@@ -295,9 +294,9 @@ func (a *App) userDelete() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a user",
 		Example: "  pelorus user delete app",
-		Args:    console.ExactArgs("NAME"),
+		Args:    ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser, &controlv1.DeleteUserRequest{Name: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser, &controlv1.DeleteUserRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}

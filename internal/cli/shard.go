@@ -13,11 +13,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) shardCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.shardCreate(), a.shardList(), a.shardShow(), a.shardSet(), a.shardDelete(), a.shardInit())
 	return cmd
 }
@@ -29,7 +28,7 @@ func (a *App) shardTable(list []*topov1.Shard) error {
 		if s.Serving != nil {
 			serving = strconv.FormatBool(s.GetServing())
 		}
-		rows = append(rows, []string{s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10), console.FormatTime(s.GetPrimarySince())})
+		rows = append(rows, []string{s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10), FormatTime(s.GetPrimarySince())})
 	}
 	return a.Table([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
 }
@@ -39,14 +38,14 @@ func (a *App) shardCreate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE/SHARD", Short: "Create a shard",
 		Example: "  pelorus shard create commerce/-40",
-		Args:    console.ExactArgs("KEYSPACE/SHARD"),
+		Args:    ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
-			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: console.FlagIfSet(cmd, "serving", serving), IfNotExists: &ifNotExists}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.CreateShard, req)
+			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: FlagIfSet(cmd, "serving", serving), IfNotExists: &ifNotExists}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.CreateShard, req)
 			if err != nil {
 				return err
 			}
@@ -62,9 +61,9 @@ func (a *App) shardCreate() *cobra.Command {
 func (a *App) shardList() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List shards", Args: console.NoArgs,
+		Use: "list", Short: "List shards", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ListShards, &controlv1.ListShardsRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListShards, &controlv1.ListShardsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -81,13 +80,13 @@ func (a *App) shardList() *cobra.Command {
 
 func (a *App) shardShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE/SHARD", Short: "Show a shard and its tablets", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "show KEYSPACE/SHARD", Short: "Show a shard and its tablets", Args: ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.GetShard, &controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.GetShard, &controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
 			if err != nil {
 				return err
 			}
@@ -100,7 +99,7 @@ func (a *App) shardShow() *cobra.Command {
 			fmt.Fprintln(a.Out)
 			var rows [][]string
 			for _, t := range res.GetTablets() {
-				rows = append(rows, []string{t.GetAlias(), console.FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), t.GetServerVersion()})
+				rows = append(rows, []string{t.GetAlias(), FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), t.GetServerVersion()})
 			}
 			return a.Table([]string{"TABLET", "TYPE", "SERVER", "VERSION"}, rows)
 		},
@@ -114,17 +113,17 @@ func (a *App) shardSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set KEYSPACE/SHARD", Short: "Change whether a shard is serving",
 		Example: "  pelorus shard set commerce/-80 --serving=true",
-		Args:    console.ExactArgs("KEYSPACE/SHARD"),
+		Args:    ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("serving") {
-				return console.Usagef("nothing to change: specify --serving")
+				return Usagef("nothing to change: specify --serving")
 			}
 			req := &controlv1.UpdateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: &serving, Force: &force}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.UpdateShard, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.UpdateShard, req)
 			if err != nil {
 				return err
 			}
@@ -142,14 +141,14 @@ func (a *App) shardDelete() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete KEYSPACE/SHARD", Short: "Delete a shard from the topology, keeping its servers and data",
 		Example: "  pelorus shard delete commerce/-80 --recursive",
-		Args:    console.ExactArgs("KEYSPACE/SHARD"),
+		Args:    ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.DeleteShard, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.DeleteShard, req)
 			if err != nil {
 				return err
 			}
@@ -168,14 +167,14 @@ func (a *App) shardInit() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "init KEYSPACE/SHARD", Short: "Elect the first primary of a new shard",
 		Example: "  pelorus shard init commerce/-80 --primary zone1-101",
-		Args:    console.ExactArgs("KEYSPACE/SHARD"),
+		Args:    ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
-			req := &controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: console.FlagIfSet(cmd, "primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout())}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.InitShard, req)
+			req := &controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: FlagIfSet(cmd, "primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout())}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.InitShard, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}
@@ -193,7 +192,7 @@ func (a *App) shardInit() *cobra.Command {
 }
 
 func (a *App) reparentCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "reparent", Short: "Change the primary of a shard", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "reparent", Short: "Change the primary of a shard", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.reparentPlanned(), a.reparentEmergency())
 	return cmd
 }
@@ -211,16 +210,16 @@ func (a *App) reparentPlanned() *cobra.Command {
 			"If the primary is dead or unreachable, use `pelorus reparent emergency`.",
 		Example: "  pelorus reparent planned commerce/-80 --dry-run\n" +
 			"  pelorus reparent planned commerce/-80 --new-primary zone1-102",
-		Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Args: ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentPlannedRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: console.FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Timeout: durationpb.New(a.operationTimeout()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Timeout: durationpb.New(a.operationTimeout()),
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ReparentPlanned, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentPlanned, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}
@@ -248,16 +247,16 @@ func (a *App) reparentEmergency() *cobra.Command {
 			"is healthy, use `pelorus reparent planned`.",
 		Example: "  pelorus reparent emergency commerce/-80 --dry-run\n" +
 			"  pelorus reparent emergency commerce/-80",
-		Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Args: ExactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentEmergencyRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: console.FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ReparentEmergency, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentEmergency, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -32,7 +31,7 @@ const (
 type gatewayFlags struct{ addr, user, passwordFile, keyspace string }
 
 func (g *gatewayFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&g.addr, "gateway", console.EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"), "HOST:PORT of a gateway (env PELORUS_GATEWAY)")
+	cmd.Flags().StringVar(&g.addr, "gateway", EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"), "HOST:PORT of a gateway (env PELORUS_GATEWAY)")
 	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
 	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
 	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
@@ -60,7 +59,7 @@ func (a *App) sqlCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sql", Short: "Run SQL statements through a gateway",
 		Example: "  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
-		GroupID: groupSQL, Args: console.NoArgs,
+		GroupID: groupSQL, Args: NoArgs,
 		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from standard input. On standard\ninput, a semicolon at the end of a line sends the statement.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
@@ -85,7 +84,7 @@ func (a *App) explainCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain SQL", Short: "Show the gateway's query plan for a statement",
 		Example: "  pelorus explain --keyspace commerce 'SELECT * FROM customer WHERE id = 42'",
-		GroupID: groupSQL, Args: console.ExactArgs("SQL"),
+		GroupID: groupSQL, Args: ExactArgs("SQL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -126,7 +125,7 @@ func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
 		line, err := in.ReadString('\n')
 		statement.WriteString(line)
 		if statement.Len() > maxStatementBytes {
-			return console.Usagef("statement exceeds %d bytes", maxStatementBytes)
+			return Usagef("statement exceeds %d bytes", maxStatementBytes)
 		}
 		last := errors.Is(err, io.EOF)
 		if err != nil && !last {
@@ -140,7 +139,7 @@ func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
 					if !terminal || conn.Broken() {
 						return err
 					}
-					fmt.Fprintln(a.Err, console.FormatError(err))
+					fmt.Fprintln(a.Err, FormatError(err))
 				}
 			}
 		}
@@ -255,12 +254,12 @@ func formatValue(v []byte, c wire.Column) string {
 
 func (a *App) printResult(r sqlResult) error {
 	if len(r.Columns) == 0 {
-		line := console.Pluralize(int(*r.AffectedRows), "row") + " affected"
+		line := Pluralize(int(*r.AffectedRows), "row") + " affected"
 		if r.LastInsertID != 0 {
 			line += fmt.Sprintf(", last insert id %d", r.LastInsertID)
 		}
 		if r.Warnings != 0 {
-			line += ", " + console.Pluralize(int(r.Warnings), "warning")
+			line += ", " + Pluralize(int(r.Warnings), "warning")
 		}
 		_, err := fmt.Fprintln(a.Out, line)
 		return err
@@ -278,15 +277,15 @@ func (a *App) printResult(r sqlResult) error {
 	if err := a.Table(r.Columns, rows); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", console.Pluralize(len(rows), "row"))
+	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", Pluralize(len(rows), "row"))
 	return err
 }
 
 func (a *App) vindexCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: HelpOnly}
 	var file string
 	mapping := &cobra.Command{
-		Use: "map", Short: "Map column values to keyspace IDs", Args: console.NoArgs,
+		Use: "map", Short: "Map column values to keyspace IDs", Args: NoArgs,
 		Long: `Map column values to keyspace IDs. No cluster is needed.
 
 The input has one JSON object per line:
@@ -300,7 +299,7 @@ that no shard can hold the values, and "(empty)" is the empty keyspace ID.`,
 			if file != "" && file != "-" {
 				f, err := os.Open(file)
 				if err != nil {
-					return &console.CodedError{Code: console.ExitUsage, Err: err}
+					return &CodedError{Code: ExitUsage, Err: err}
 				}
 				defer f.Close()
 				in, base = f, filepath.Dir(file)

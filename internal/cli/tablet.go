@@ -13,7 +13,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) tabletCommand() *cobra.Command {
@@ -25,10 +24,10 @@ func (a *App) tabletCommand() *cobra.Command {
 func (a *App) tabletList() *cobra.Command {
 	var keyspace, shard, cell string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List tablets with their health and replication lag", Args: console.NoArgs,
+		Use: "list", Short: "List tablets with their health and replication lag", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req := &controlv1.ListTabletsRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace), Shard: console.FlagIfSet(cmd, "shard", shard), Cell: console.FlagIfSet(cmd, "cell", cell)}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.ListTablets, req)
+			req := &controlv1.ListTabletsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Shard: FlagIfSet(cmd, "shard", shard), Cell: FlagIfSet(cmd, "cell", cell)}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListTablets, req)
 			if err != nil {
 				return err
 			}
@@ -50,8 +49,8 @@ func (a *App) tabletTable(list []*controlv1.TabletStatus) error {
 	for _, t := range list {
 		rec := t.GetTablet()
 		rows = append(rows, []string{
-			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), console.FormatTabletType(rec.GetType()), fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
-			console.FormatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
+			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), FormatTabletType(rec.GetType()), fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
+			FormatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
 		})
 	}
 	return a.Table([]string{"TABLET", "SHARD", "TYPE", "SERVER", "HEALTH", "LAG", "REMARKS"}, rows)
@@ -83,9 +82,9 @@ func tabletRemarks(t *controlv1.TabletStatus) []string {
 
 func (a *App) tabletShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: console.ExactArgs("ALIAS"),
+		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -101,9 +100,9 @@ func (a *App) tabletShow() *cobra.Command {
 
 func (a *App) tabletStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)", Args: console.ExactArgs("ALIAS"),
+		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)", Args: ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -118,16 +117,16 @@ func (a *App) tabletSetType() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set-type ALIAS TYPE", Short: "Change a tablet's type to replica, rdonly, spare or drained",
 		Example: "  pelorus tablet set-type zone1-103 rdonly",
-		Args:    console.ExactArgs("ALIAS", "TYPE"),
+		Args:    ExactArgs("ALIAS", "TYPE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, ok := topov1.TabletType_value["TABLET_TYPE_"+strings.ToUpper(args[1])]
 			if !ok || v == 0 {
-				return console.Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
+				return Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
 			}
 			if topov1.TabletType(v) == topov1.TabletType_TABLET_TYPE_PRIMARY {
-				return console.Usagef("cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`", args[0])
+				return Usagef("cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`", args[0])
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType, &controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType, &controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
 			if err != nil {
 				return err
 			}
@@ -143,9 +142,9 @@ func (a *App) tabletStart() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "start ALIAS", Short: "Start a tablet's MySQL server",
 		Example: "  pelorus tablet start zone1-103",
-		Args:    console.ExactArgs("ALIAS"),
+		Args:    ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
 			if err != nil {
 				return err
 			}
@@ -165,12 +164,12 @@ func (a *App) tabletStop() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "stop ALIAS", Short: "Stop a tablet's MySQL server, leaving its agent running",
 		Example: "  pelorus tablet stop zone1-103",
-		Args:    console.ExactArgs("ALIAS"),
+		Args:    ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = tabletStopTimeout
 			}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet, &controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet, &controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
 			if err != nil {
 				return err
 			}
@@ -191,9 +190,9 @@ func (a *App) tabletDelete() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete ALIAS", Short: "Delete a tablet from the topology, keeping its server and data",
 		Example: "  pelorus tablet delete zone1-103",
-		Args:    console.ExactArgs("ALIAS"),
+		Args:    ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
 			if err != nil {
 				return err
 			}
@@ -208,9 +207,9 @@ func (a *App) tabletDelete() *cobra.Command {
 func (a *App) statusCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the health of all shards and tablets", GroupID: console.GroupCluster, Args: console.NoArgs,
+		Use: "status", Short: "Show the health of all shards and tablets", GroupID: GroupCluster, Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -223,7 +222,7 @@ func (a *App) statusCommand() *cobra.Command {
 				for _, s := range k.GetShards() {
 					rec := s.GetShard()
 					shards = append(shards, []string{
-						k.GetName() + "/" + s.GetName(), console.FormatEnum(s.GetHealth().String(), "HEALTH_"), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
+						k.GetName() + "/" + s.GetName(), FormatEnum(s.GetHealth().String(), "HEALTH_"), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
 					})
 					tablets = append(tablets, s.GetTablets()...)
 				}
@@ -249,10 +248,10 @@ var errUnhealthy = errors.New("doctor found errors")
 func (a *App) doctorCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: console.GroupCluster, Args: console.NoArgs,
+		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: GroupCluster, Args: NoArgs,
 		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the severity \"error\".",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor, &controlv1.RunDoctorRequest{Keyspace: console.FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor, &controlv1.RunDoctorRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -281,13 +280,13 @@ func (a *App) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 		for _, each := range group {
 			scopes = append(scopes, each.GetScope())
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", console.FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes), f.GetMessage())
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes), f.GetMessage())
 		if f.GetCure() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
 		}
 	}
 	a.printUpgradePlan(res.GetUpgrade())
-	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", console.Pluralize(int(res.GetShardsChecked()), "shard"), console.Pluralize(int(res.GetTabletsChecked()), "tablet"), console.Pluralize(len(res.GetFindings()), "finding"))
+	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", Pluralize(int(res.GetShardsChecked()), "shard"), Pluralize(int(res.GetTabletsChecked()), "tablet"), Pluralize(len(res.GetFindings()), "finding"))
 	return err
 }
 
@@ -341,7 +340,7 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 			if kind == "control" {
 				word = "control node"
 			}
-			parts = append(parts, console.Pluralize(releases[release][kind], word))
+			parts = append(parts, Pluralize(releases[release][kind], word))
 		}
 		fmt.Fprintf(a.Out, "release  %s: %s\n", release, strings.Join(parts, ", "))
 	}

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -39,7 +38,7 @@ func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 		"checked 0 shards and 0 tablets: 101 findings", "",
 	}, "\n")
 	var out bytes.Buffer
-	a := &App{Console: &console.Console{Out: &out}}
+	a := &App{Console: &Console{Out: &out}}
 	if err := a.printDoctorReport(res); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)
 	}

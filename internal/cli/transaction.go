@@ -10,22 +10,21 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 )
 
 func (a *App) transactionCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: console.GroupCluster, RunE: console.HelpOnly}
+	cmd := &cobra.Command{Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: GroupCluster, RunE: HelpOnly}
 	cmd.AddCommand(a.transactionList(), a.transactionShow(), a.transactionRetry(), a.transactionDiscard())
 	return cmd
 }
 
 // transactions fetches a shard's unresolved transactions, or only txnID if it is set. With --json it prints the response instead of returning it.
 func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*tabletv1.Transaction, error) {
-	keyspace, shard, err := console.SplitShard(path)
+	keyspace, shard, err := SplitShard(path)
 	if err != nil {
 		return nil, err
 	}
-	res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.ListTransactions, &controlv1.ListTransactionsRequest{Keyspace: &keyspace, Shard: &shard, TxnId: txnID})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListTransactions, &controlv1.ListTransactionsRequest{Keyspace: &keyspace, Shard: &shard, TxnId: txnID})
 	if err != nil || a.JSON {
 		if err == nil {
 			err = a.PrintProto(res)
@@ -37,7 +36,7 @@ func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*t
 
 func (a *App) transactionList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard", Args: console.ExactArgs("KEYSPACE/SHARD"),
+		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard", Args: ExactArgs("KEYSPACE/SHARD"),
 		Long: "List the unresolved cross-shard transactions on a shard.\n\nStates:\n  open      A gateway is committing the transaction.\n  working   Recovery is in progress or is waiting for the coordinator shard.\n  retrying  Recovery failed and will be retried automatically.\n  failing   The transaction committed on other shards but cannot be replayed on\n            this one. Fix the cause shown in the ERROR column.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], nil)
@@ -58,13 +57,13 @@ func (a *App) transactionList() *cobra.Command {
 func transactionRow(t *tabletv1.Transaction) []string {
 	return []string{
 		t.GetTxnId(), t.GetCoordinator(), t.GetAge().AsDuration().Round(100 * time.Millisecond).String(),
-		console.FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10), t.GetError(),
+		FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10), t.GetError(),
 	}
 }
 
 func (a *App) transactionShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard", Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard", Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], &args[1])
 			if err != nil || a.JSON {
@@ -91,14 +90,14 @@ func (a *App) transactionRetry() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Retry the recovery of a transaction immediately",
 		Example: "  pelorus transaction retry commerce/-80 $TXN_ID",
-		Args:    console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Args:    ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.RetryTransactionRequest{Keyspace: &keyspace, Shard: &shard, TxnId: &args[1]}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.RetryTransaction, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.RetryTransaction, req)
 			if err != nil {
 				return err
 			}
@@ -114,15 +113,15 @@ func (a *App) transactionDiscard() *cobra.Command {
 		Use: "discard KEYSPACE/SHARD TRANSACTION", Short: "Discard a transaction's changes on one shard (may lose data)",
 		Example: "  pelorus transaction show commerce/-80 $TXN_ID\n" +
 			"  pelorus transaction discard commerce/-80 $TXN_ID",
-		Args: console.ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on other shards. In that case it\nstays partially applied and this shard's changes are lost. Their statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the transaction with `pelorus transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := console.SplitShard(args[0])
+			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.DiscardTransactionRequest{Keyspace: &keyspace, Shard: &shard, TxnId: &args[1]}
-			res, err := console.Call(cmd.Context(), a.Console, a.Control().Shards.DiscardTransaction, req)
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.DiscardTransaction, req)
 			if err != nil {
 				return err
 			}

@@ -5,14 +5,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/cli/console"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
 func (a *App) versionCommand() *cobra.Command {
 	var cluster bool
 	cmd := &cobra.Command{
-		Use: "version", Short: "Print the version of this binary or of the cluster's components", Args: console.NoArgs,
+		Use: "version", Short: "Print the version of this binary or of the cluster's components", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cluster {
 				return a.clusterVersion(cmd)
@@ -30,7 +29,7 @@ func (a *App) versionCommand() *cobra.Command {
 }
 
 func (a *App) clusterVersion(cmd *cobra.Command) error {
-	res, err := console.Call(cmd.Context(), a.Console, a.Control().Cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
 	if err != nil {
 		return err
 	}

@@ -9,9 +9,9 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/internal/orch/ledger"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
@@ -27,7 +27,7 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 	if shard.GetTerm() == 0 {
 		return nil, refused(fmt.Sprintf("%s/%s has no primary yet", rec.GetKeyspace(), rec.GetShard()))
 	}
-	seen, err := survey.Refresher{Topo: s.Topo, Agents: s.Agents}.Refresh(ctx, rec.GetKeyspace(), rec.GetShard())
+	seen, err := discovery.Refresher{Topo: s.Topo, Agents: s.Agents}.Refresh(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 		Spec: &orchv1.RecoverySpec{
 			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor, Force: m.Force,
 		},
-		Claims: ledger.RecoveryClaims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
+		Claims: policy.RecoveryClaims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
 	})
 	if err != nil {
 		return nil, err

@@ -14,7 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/orch/fleet"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -126,7 +126,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	dialer := fleet.NewDialer()
+	dialer := discovery.NewDialer()
 	defer dialer.Close()
 	o, err := newOrchestrator(cfg, node{name: name, address: ln.Addr().String(), hooks: hooks.New(hookConfig, name, log), accounts: creds}, tp, dialer, log)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
 )

@@ -18,7 +18,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/orch/fleet"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -53,9 +53,9 @@ func newAPI(t *testing.T, token string, opts ...connect.ClientOption) *api {
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
 	tp := topo.New(store).WithLogger(log)
-	dialer := fleet.NewDialer()
+	dialer := discovery.NewDialer()
 	t.Cleanup(dialer.Close)
-	watch := fleet.NewFleet(tp, dialer, log)
+	watch := discovery.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); watch.Run(ctx) }()

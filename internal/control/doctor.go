@@ -7,9 +7,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/control/checkup"
-	"github.com/pelorusdb/pelorus/internal/control/upgrade"
-	"github.com/pelorusdb/pelorus/internal/control/vschemas"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
@@ -28,16 +26,16 @@ func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[cont
 	if err != nil {
 		return nil, err
 	}
-	f := new(checkup.Findings)
+	f := new(doctor.Findings)
 	if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
 		ctx = topoCtx // do not wait for etcd again in later reads
-		f.Add(checkup.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(), "restore etcd; until then, gateways keep serving from their cached topology")
+		f.Add(doctor.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(), "restore etcd; until then, gateways keep serving from their cached topology")
 	} else if err := s.checkVSchemas(ctx, f); err != nil {
 		return nil, err
 	}
 	resp := &controlv1.RunDoctorResponse{TabletsChecked: proto.Uint32(0), ShardsChecked: proto.Uint32(0)}
 	if len(status.GetKeyspaces()) == 0 {
-		f.Add(checkup.Info, "no_keyspace", "cluster", "the cluster has no keyspaces", "create one: pelorus keyspace create NAME --shards ...")
+		f.Add(doctor.Info, "no_keyspace", "cluster", "the cluster has no keyspaces", "create one: pelorus keyspace create NAME --shards ...")
 	}
 	for _, ks := range status.GetKeyspaces() {
 		f.CheckKeyspace(ks)
@@ -61,8 +59,8 @@ func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[cont
 }
 
 // checkVSchemas compiles all vschemas as a gateway would and adds a finding for each problem.
-func (s *Server) checkVSchemas(ctx context.Context, f *checkup.Findings) error {
-	inputs, err := vschemas.VSchemaInputs(ctx, s.Topo)
+func (s *Server) checkVSchemas(ctx context.Context, f *doctor.Findings) error {
+	inputs, err := VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return err
 	}
@@ -72,18 +70,18 @@ func (s *Server) checkVSchemas(ctx context.Context, f *checkup.Findings) error {
 	}
 	_, problems := vschema.NewCluster(inputs, rules.GetJson(), 0)
 	for _, p := range problems {
-		f.Add(checkup.Failure, "vschema_problem", "cluster", p.Error(), "fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
+		f.Add(doctor.Failure, "vschema_problem", "cluster", p.Error(), "fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
 	}
 	return nil
 }
 
 // checkReleases checks all components for version skew and for status fields that agents do not report.
-func (s *Server) checkReleases(ctx context.Context, f *checkup.Findings, status *controlv1.GetStatusResponse) *controlv1.Upgrade {
-	cluster := upgrade.Cluster{Nodes: []upgrade.Node{{Name: s.Name, Release: version.Version}}}
+func (s *Server) checkReleases(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) *controlv1.Upgrade {
+	cluster := doctor.Cluster{Nodes: []doctor.Node{{Name: s.Name, Release: version.Version}}}
 	nodes, err := s.Topo.Nodes(ctx)
 	for _, n := range nodes {
 		if n.GetName() != s.Name {
-			cluster.Nodes = append(cluster.Nodes, upgrade.Node{Name: n.GetName(), Release: n.GetRelease(), Capabilities: n.GetCapabilities().GetNames()})
+			cluster.Nodes = append(cluster.Nodes, doctor.Node{Name: n.GetName(), Release: n.GetRelease(), Capabilities: n.GetCapabilities().GetNames()})
 		}
 	}
 	for _, ks := range status.GetKeyspaces() {
@@ -94,30 +92,30 @@ func (s *Server) checkReleases(ctx context.Context, f *checkup.Findings, status 
 		}
 	}
 	for _, rule := range analysis.Rules() {
-		cluster.Needs = append(cluster.Needs, upgrade.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})
+		cluster.Needs = append(cluster.Needs, doctor.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})
 	}
-	advice, skews := upgrade.PlanUpgrade(cluster)
+	advice, skews := doctor.PlanUpgrade(cluster)
 	if err != nil {
 		advice.UnknownReleases = append(advice.UnknownReleases, "other control nodes: the topology cannot be read")
 	}
 	for _, skew := range skews {
 		if skew.Unsupported {
-			f.Add(checkup.Failure, "version_unsupported", skew.Scope, skew.Message, skew.Hint)
+			f.Add(doctor.Failure, "version_unsupported", skew.Scope, skew.Message, skew.Hint)
 		} else {
-			f.Add(checkup.Info, "version_skew", skew.Scope, skew.Message, skew.Hint)
+			f.Add(doctor.Info, "version_skew", skew.Scope, skew.Message, skew.Hint)
 		}
 	}
 	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
-		f.Add(checkup.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
+		f.Add(doctor.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
 			"upgrade these agents; the orchestrator does not act on missing facts")
 	}
 	return advice
 }
 
 // tabletRelease converts a tablet's status to the input of the upgrade check.
-func tabletRelease(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) upgrade.Tablet {
+func tabletRelease(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) doctor.Tablet {
 	rec := t.GetTablet()
-	out := upgrade.Tablet{
+	out := doctor.Tablet{
 		Alias: rec.GetAlias(), Shard: shard.GetKeyspace() + "/" + shard.GetName(), Primary: shard.GetShard().GetTerm() > 0 && shard.GetShard().GetPrimary() == rec.GetAlias(),
 		Healthy: shard.GetHealth() == controlv1.Health_HEALTH_OK && t.GetHealth() == controlv1.Health_HEALTH_OK, Server: serverVersion(rec.GetFlavor(), rec.GetServerVersion()),
 	}

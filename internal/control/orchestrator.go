@@ -13,22 +13,20 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control/vschemas"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
+	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
+	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
+	"github.com/pelorusdb/pelorus/internal/migrate/reshard"
+	"github.com/pelorusdb/pelorus/internal/migrate/verify"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
-	"github.com/pelorusdb/pelorus/internal/orch/fleet"
+	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-	"github.com/pelorusdb/pelorus/internal/orch/ledger"
-	"github.com/pelorusdb/pelorus/internal/orch/loop"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/orch/share"
-	"github.com/pelorusdb/pelorus/internal/reshard/backfill"
-	"github.com/pelorusdb/pelorus/internal/reshard/materialize"
-	"github.com/pelorusdb/pelorus/internal/reshard/moves"
-	"github.com/pelorusdb/pelorus/internal/reshard/shards"
-	"github.com/pelorusdb/pelorus/internal/reshard/tables"
-	"github.com/pelorusdb/pelorus/internal/reshard/verify"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -41,10 +39,10 @@ import (
 
 // orchestrator groups the background components of a control node. They monitor all tablets, divide shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
-	fleet     *fleet.Fleet
-	member    *share.Member
+	fleet     *discovery.Fleet
+	member    *orch.Member
 	workflows *run.Runner
-	loop      *loop.Orchestrator
+	loop      *orch.Orchestrator
 	hooks     *hooks.Hooks
 	observe   bool
 }
@@ -57,15 +55,15 @@ type node struct {
 }
 
 // newOrchestrator creates an orchestrator without starting it.
-func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *fleet.Dialer, log *slog.Logger) (*orchestrator, error) {
-	o := &orchestrator{fleet: fleet.NewFleet(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
+func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *discovery.Dialer, log *slog.Logger) (*orchestrator, error) {
+	o := &orchestrator{fleet: discovery.NewFleet(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
 	rec := &orchv1.ControlNode{
 		Name: &n.name, Address: &n.address, Release: proto.String(version.Version), StartedAt: timestamppb.Now(), Capabilities: &orchv1.Capabilities{},
 	}
 	if !cfg.Observe {
-		rec.Capabilities.Names = []string{share.CapabilityOrchestrator}
+		rec.Capabilities.Names = []string{orch.CapabilityOrchestrator}
 	}
-	o.member = share.NewMember(tp, rec, log)
+	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	o.workflows, err = run.New(run.Config{
 		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer), ShouldTakeOver: o.shouldTakeOver, Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
@@ -73,9 +71,9 @@ func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *fleet.Dialer, lo
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
-	o.loop, err = loop.New(loop.Config{
+	o.loop, err = orch.New(orch.Config{
 		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows, Journal: o.workflows.Journal(),
-		Servers: loop.Prober{Login: n.accounts.DBA}, Hooks: o.hooks, Log: log,
+		Servers: orch.Prober{Login: n.accounts.DBA}, Hooks: o.hooks, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
@@ -86,16 +84,16 @@ func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *fleet.Dialer, lo
 }
 
 // workflowKinds returns the kinds of workflow that this node can run.
-func workflowKinds(n node, tp *topo.Topo, dialer *fleet.Dialer) []run.Kind {
-	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return vschemas.CompileVSchemas(ctx, tp) }
-	migrateDeps := moves.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
+func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer) []run.Kind {
+	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return CompileVSchemas(ctx, tp) }
+	migrateDeps := migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
 		reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen()}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
-		shards.Kinds(migrateDeps),
+		reshard.Kinds(migrateDeps),
 		materialize.Kinds(migrateDeps),
-		tables.Kinds(tables.Deps{Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled}),
+		movetables.Kinds(movetables.Deps{Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled}),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Login: n.accounts.Stream, VSchema: compiled}),
 	)
@@ -133,12 +131,12 @@ func serverAddr(t *topov1.Tablet) string {
 func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration) bool {
 	ownershipKey := w.GetId()
 	for _, claim := range w.GetClaims() {
-		if shard, ok := ledger.ParseShardClaim(claim); ok {
+		if shard, ok := policy.ParseShardClaim(claim); ok {
 			ownershipKey = shard
 		}
 	}
 	owner := o.member.Owns(ownershipKey)
-	return (owner || !o.observe) && share.ShouldResume(owner, share.Partitioned(o.fleet.Shard(ownershipKey)), idle)
+	return (owner || !o.observe) && orch.ShouldResume(owner, orch.Partitioned(o.fleet.Shard(ownershipKey)), idle)
 }
 
 // run runs all components until ctx is canceled.

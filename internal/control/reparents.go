@@ -11,9 +11,8 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/control/apierror"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/orch/ledger"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -110,7 +109,7 @@ func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, params reparen
 	}
 	req := run.Request{
 		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind, Title: fmt.Sprintf(params.title, path),
-		Spec: spec, Claims: []string{ledger.ShardClaim(keyspace, shard)}, By: "an operator",
+		Spec: spec, Claims: []string{policy.ShardClaim(keyspace, shard)}, By: "an operator",
 	}
 	if params.dryRun {
 		list, err := s.Workflows.DryRun(ctx, req)
@@ -167,7 +166,7 @@ func withSteps(err error, performed []*controlv1.Step) error {
 	if err == nil {
 		return nil
 	}
-	out := connect.NewError(apierror.APICode(err), err)
+	out := connect.NewError(APICode(err), err)
 	for _, step := range performed {
 		if d, detailErr := connect.NewErrorDetail(step); detailErr == nil {
 			out.AddDetail(d)

@@ -10,15 +10,12 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
-	"github.com/pelorusdb/pelorus/internal/control/apierror"
-	"github.com/pelorusdb/pelorus/internal/control/orchestration"
-	"github.com/pelorusdb/pelorus/internal/control/resharding"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/obs"
-	"github.com/pelorusdb/pelorus/internal/orch/fleet"
+	"github.com/pelorusdb/pelorus/internal/orch"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
-	"github.com/pelorusdb/pelorus/internal/orch/loop"
-	"github.com/pelorusdb/pelorus/internal/reshard/moves"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/web"
@@ -44,15 +41,15 @@ const (
 // Parts holds the dependencies of a Server.
 type Parts struct {
 	Topo   *topo.Topo
-	Fleet  *fleet.Fleet
-	Agents *fleet.Dialer
+	Fleet  *discovery.Fleet
+	Agents *discovery.Dialer
 	// Workflows must have the workflow kinds of package reparent registered.
 	Workflows *run.Runner
 	// Streams is the MySQL account used by streams.
 	Streams credentials.Login
 	// Hooks and Orchestrator may be nil.
 	Hooks        *hooks.Hooks
-	Orchestrator *loop.Orchestrator
+	Orchestrator *orch.Orchestrator
 	// Name identifies this node as a lock holder.
 	Name string
 	Log  *slog.Logger
@@ -95,14 +92,14 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
-	mount(controlv1connect.NewReshardServiceHandler(resharding.ReshardService{Migrate: moves.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
+	mount(controlv1connect.NewReshardServiceHandler(ReshardService{Migrate: migrate.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
 	mount("GET /{$}", web.Page(s.pageData))
 	return mux
 }
 
 // orchestratorService returns the handler for OrchestratorService.
-func (s *Server) orchestratorService() orchestration.OrchestratorService {
-	out := orchestration.OrchestratorService{Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces, Now: time.Now, Log: s.Log}
+func (s *Server) orchestratorService() OrchestratorService {
+	out := OrchestratorService{Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces, Now: time.Now, Log: s.Log}
 	if s.Orchestrator != nil {
 		out.Analyses = s.Orchestrator
 	}
@@ -158,7 +155,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			}
 			code := "ok"
 			if err != nil {
-				err = apierror.APIError(err)
+				err = APIError(err)
 				code = connect.CodeOf(err).String()
 			}
 			s.calls.WithLabelValues(procedure, code).Observe(time.Since(began).Seconds())

@@ -10,9 +10,9 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 
@@ -291,7 +291,7 @@ func (s fleetService) DeleteTablet(ctx context.Context, req *connect.Request[con
 
 // checkReplicaRemovable returns an error if a failover could still need this replica's position because it may be the only one with some acknowledged commits. While the primary is serving, another replica gets catchUpTimeout to catch up.
 func (s *Server) checkReplicaRemovable(ctx context.Context, rec *topov1.Tablet) error {
-	seen, err := survey.Refresher{Topo: s.Topo, Agents: s.Agents}.Records(ctx, rec.GetKeyspace(), rec.GetShard())
+	seen, err := discovery.Refresher{Topo: s.Topo, Agents: s.Agents}.Records(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	"github.com/pelorusdb/pelorus/internal/control/resharding"
 
 	"connectrpc.com/connect"
 )
@@ -14,7 +13,7 @@ func (s keyspaceService) Verify(ctx context.Context, req *connect.Request[contro
 	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	res, err := resharding.StartVerify(ctx, s.Topo, s.Workflows, req.Msg)
+	res, err := StartVerify(ctx, s.Topo, s.Workflows, req.Msg)
 	if err != nil {
 		return nil, err
 	}

@@ -8,9 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/control/vschemas"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/reshard/tables"
+	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
@@ -45,7 +44,7 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	text := doc.Encode()
-	before, err := vschemas.VSchemaInputs(ctx, s.Topo)
+	before, err := VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +57,7 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	if err := vschemas.CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), "keyspace "+m.GetKeyspace()+":"); err != nil {
+	if err := CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), "keyspace "+m.GetKeyspace()+":"); err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	_, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
@@ -106,14 +105,14 @@ func (s clusterService) ApplyRoutingRules(ctx context.Context, req *connect.Requ
 	if err != nil {
 		return nil, err
 	}
-	if owner, table := tables.Owner(moving, before, rules); owner != "" {
+	if owner, table := movetables.Owner(moving, before, rules); owner != "" {
 		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it finishes (see `pelorus routing-rules show`)", owner, table))
 	}
-	inputs, err := vschemas.VSchemaInputs(ctx, s.Topo)
+	inputs, err := VSchemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
-	if err := vschemas.CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if err := CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

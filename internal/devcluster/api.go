@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
@@ -111,7 +110,7 @@ func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
 }
 
 // createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an existing keyspace has a different durability than requested. That setting is kept, because an operator may have changed it.
-func (a *controlClient) createKeyspace(ctx context.Context, k shape.KeyspaceConfig) (durabilityDiffers bool, err error) {
+func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (durabilityDiffers bool, err error) {
 	req := &controlv1.CreateKeyspaceRequest{Name: proto.String(k.Name), Shards: k.Shards, IfNotExists: proto.Bool(true)}
 	d, err := k.DurabilityValue()
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -78,7 +77,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 	if err := d.checkUnused(); err != nil {
 		return err
 	}
-	spec := shape.DefaultConfig()
+	spec := DefaultConfig()
 	if o.Spec != nil {
 		spec = *o.Spec
 	}

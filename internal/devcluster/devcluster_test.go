@@ -23,15 +23,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 func TestPlan(t *testing.T) {
-	spec := shape.DefaultConfig()
+	spec := DefaultConfig()
 	spec.Cells = []string{"a", "b"}
 	spec.Keyspaces[0].Rdonly = 1
 	s := &state{Spec: spec}
@@ -110,7 +109,7 @@ func TestStatePersists(t *testing.T) {
 	if _, err := openDir(dir, true); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second command: %v, want ErrBusy", err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig(), Flavor: "mysql", Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}}}
+	d.state = &state{Format: stateFormat, Spec: DefaultConfig(), Flavor: "mysql", Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}}}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -338,7 +337,7 @@ func TestPurgeKeepsUnrelatedFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig()}
+	d.state = &state{Format: stateFormat, Spec: DefaultConfig()}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +372,7 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 		d := &directory{path: t.TempDir(), state: &state{}}
 		alloc := newAllocator(d.statePath(), nil)
 		defer alloc.close()
-		if err := plan(ctx, o, shape.DefaultConfig(), alloc, d.state); err != nil {
+		if err := plan(ctx, o, DefaultConfig(), alloc, d.state); err != nil {
 			t.Fatal(err)
 		}
 		store, err := etcd.Open(etcd.Config{Endpoints: o.Etcd, Prefix: d.state.Prefix})
@@ -398,7 +397,7 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 
 func TestAdaptServerOptions(t *testing.T) {
 	o := Options{Dir: "/d"}
-	old := shape.DefaultConfig()
+	old := DefaultConfig()
 	old.ServerOptions = []string{"max_connections = 7"}
 	for _, c := range []struct {
 		yaml    string // "" means the config came from flags
@@ -412,10 +411,10 @@ func TestAdaptServerOptions(t *testing.T) {
 		{"server_options: [max_connections = 8]", pidMap{"tablet-zone1-101": 1}, "refused"},
 		{"cells: [zone1]", pidMap{"mysqld-zone1-101": 1}, "refused"},
 	} {
-		spec := shape.DefaultConfig()
+		spec := DefaultConfig()
 		if c.yaml != "" {
 			var err error
-			if spec, err = shape.ParseConfig([]byte(c.yaml)); err != nil {
+			if spec, err = ParseConfig([]byte(c.yaml)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -469,7 +468,7 @@ func TestGrowRequiresOwnControlNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.state = &state{Format: stateFormat, Spec: shape.DefaultConfig(), Stopped: true, Processes: []*process{
+	d.state = &state{Format: stateFormat, Spec: DefaultConfig(), Stopped: true, Processes: []*process{
 		{Name: "control-1", Role: RoleControl, Port: n}, {Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
 	}}
 	if err := d.save(); err != nil {

@@ -15,7 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
@@ -81,7 +81,7 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 // remove deletes the cluster's files and reports whether other files remain. The state file and the lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + durable.TempSuffix, stateFile, stateFile + durable.TempSuffix, lockFile,
+		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile, stateFile + atomicfile.TempSuffix, lockFile,
 	}
 	for _, name := range names {
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {

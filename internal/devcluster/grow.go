@@ -14,7 +14,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -55,12 +54,12 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 			return err
 		}
 	}
-	if replicas < 0 || replicas >= shape.MaxTabletsPerShard {
-		return fmt.Errorf("%d replicas per shard: must be between 0 and %d", replicas, shape.MaxTabletsPerShard-1)
+	if replicas < 0 || replicas >= MaxTabletsPerShard {
+		return fmt.Errorf("%d replicas per shard: must be between 0 and %d", replicas, MaxTabletsPerShard-1)
 	}
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
-		if !slices.ContainsFunc(s.Spec.Keyspaces, func(k shape.KeyspaceConfig) bool { return k.Name == keyspace }) {
+		if !slices.ContainsFunc(s.Spec.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == keyspace }) {
 			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
 		}
 		if err := st.checkControlRunning(); err != nil {
@@ -73,7 +72,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 			if slices.Contains(s.shards(), keyspace+"/"+name) {
 				return fmt.Errorf("shard %s/%s already exists: %w", keyspace, name, ErrConfigMismatch)
 			}
-			if err := planShard(s, p, shape.KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
+			if err := planShard(s, p, KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
 				return err
 			}
 		}

@@ -16,7 +16,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 )
 
 const (
@@ -127,7 +126,7 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			}
 		}
 		if k.VSchema != "" {
-			doc, err := shape.ReadSchemaFile(k.VSchema)
+			doc, err := ReadSchemaFile(k.VSchema)
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
@@ -144,8 +143,8 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 }
 
 // loadSchema runs a schema file one statement at a time and saves its progress, so that an interrupted start can resume. The first statement after resuming may have run before, so an "already applied" error counts as success for it.
-func (st *starter) loadSchema(ctx context.Context, api *controlClient, k shape.KeyspaceConfig) error {
-	text, err := shape.ReadSchemaFile(k.Schema)
+func (st *starter) loadSchema(ctx context.Context, api *controlClient, k KeyspaceConfig) error {
+	text, err := ReadSchemaFile(k.Schema)
 	if err != nil {
 		return err
 	}

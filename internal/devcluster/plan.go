@@ -14,7 +14,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
 )
 
 // Default ports.
@@ -30,7 +29,7 @@ const (
 type Options struct {
 	Dir string
 	// Spec defines the cluster. If it is nil, the directory's existing config or the default is used. Flavor and Cells override it when they are set.
-	Spec   *shape.Config
+	Spec   *Config
 	Flavor string
 	Cells  []string
 	// Mysqld is the path of the server binary. If it is empty, the installed one is used.
@@ -47,7 +46,7 @@ type Options struct {
 func chooseServer(ctx context.Context, flavor, path string) (string, string, error) {
 	if path == "" {
 		for _, flavorKind := range []string{mysqld.FlavorMySQL, mysqld.FlavorMariaDB} {
-			if flavor != shape.FlavorAuto && flavor != flavorKind {
+			if flavor != FlavorAuto && flavor != flavorKind {
 				continue
 			}
 			if p := mysqld.Locate(flavorKind); p != "" && isExecutable(p) {
@@ -58,7 +57,7 @@ func chooseServer(ctx context.Context, flavor, path string) (string, string, err
 	}
 	if path == "" {
 		what := "neither MySQL nor MariaDB is"
-		if flavor != shape.FlavorAuto {
+		if flavor != FlavorAuto {
 			what = "no " + flavor + " server is"
 		}
 		return "", "", fmt.Errorf("%s installed; run `apt-get install mariadb-server`, or specify a server binary with --mysqld", what)
@@ -71,7 +70,7 @@ func chooseServer(ctx context.Context, flavor, path string) (string, string, err
 	if err != nil {
 		return "", "", err
 	}
-	if flavor != shape.FlavorAuto && flavor != b.FlavorName {
+	if flavor != FlavorAuto && flavor != b.FlavorName {
 		return "", "", fmt.Errorf("%s is %s %s, but the cluster requires flavor %s: %w", path, b.FlavorName, b.Version, flavor, ErrWrongServer)
 	}
 	return b.FlavorName, path, nil
@@ -83,7 +82,7 @@ func isExecutable(path string) bool {
 }
 
 // plan builds the state of a new cluster, assigning every process its name and ports.
-func plan(ctx context.Context, o Options, spec shape.Config, alloc *allocator, s *state) error {
+func plan(ctx context.Context, o Options, spec Config, alloc *allocator, s *state) error {
 	var err error
 	s.Format, s.Spec, s.Etcd = stateFormat, spec, o.Etcd
 	if s.Flavor, s.Mysqld, err = chooseServer(ctx, spec.Flavor, o.Mysqld); err != nil {
@@ -124,7 +123,7 @@ func planTopo(alloc *allocator, s *state) error {
 }
 
 // planEntryPoints plans the control nodes and gateways. The first of each gets the requested or default port.
-func planEntryPoints(o Options, spec shape.Config, alloc *allocator, s *state) error {
+func planEntryPoints(o Options, spec Config, alloc *allocator, s *state) error {
 	for i := range spec.Controls {
 		port, err := entryPointPort(alloc, i, o.ControlPort, defaultControlPort, "--control-port")
 		if err != nil {
@@ -163,7 +162,7 @@ func entryPointPort(alloc *allocator, i int, requested *int, port int, flag stri
 }
 
 // planShard plans the tablets of one shard. Each shard gets its own block of 100 UIDs, so zone1-203 is the third tablet of the second shard.
-func planShard(s *state, alloc *allocator, k shape.KeyspaceConfig, shard string) error {
+func planShard(s *state, alloc *allocator, k KeyspaceConfig, shard string) error {
 	base := 0
 	for _, p := range s.byRole(RoleTablet) {
 		_, uid := splitAlias(p.Tablet)
@@ -214,14 +213,14 @@ func splitAlias(alias string) (cell string, uid int) {
 
 // adapt updates the settings of an existing cluster that may change: binaries and the ports of stopped processes. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
-	if o.Spec != nil && !shape.SameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
+	if o.Spec != nil && !SameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
 		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w", o.Dir, ErrConfigMismatch)
 	}
 	flavor := o.Flavor
 	if flavor == "" && o.Spec != nil {
 		flavor = o.Spec.Flavor
 	}
-	if flavor != "" && flavor != shape.FlavorAuto && flavor != s.Flavor {
+	if flavor != "" && flavor != FlavorAuto && flavor != s.Flavor {
 		return fmt.Errorf("the cluster in %s uses %s, whose data %s cannot read; choose another --dir: %w", o.Dir, s.Flavor, flavor, ErrConfigMismatch)
 	}
 	for _, want := range []struct {
@@ -254,7 +253,7 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 }
 
 // adaptSettings applies the settings that are not part of the layout: the server options, which servers read at startup, and the durability (see createKeyspaces).
-func adaptSettings(spec shape.Config, s *state, running pidMap) error {
+func adaptSettings(spec Config, s *state, running pidMap) error {
 	for i, k := range spec.Keyspaces {
 		s.Spec.Keyspaces[i].Durability = cmp.Or(k.Durability, s.Spec.Keyspaces[i].Durability)
 	}

@@ -13,8 +13,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pelorusdb/pelorus/internal/devcluster/shape"
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
@@ -63,8 +62,8 @@ type process struct {
 
 // state is the content of state.json. Only the holder of the directory lock writes it.
 type state struct {
-	Format int          `json:"format"`
-	Spec   shape.Config `json:"spec"`
+	Format int    `json:"format"`
+	Spec   Config `json:"spec"`
 	// Flavor and Mysqld are the resolved server flavor and binary.
 	Flavor string `json:"flavor"`
 	Mysqld string `json:"mysqld"`
@@ -175,7 +174,7 @@ func (d *directory) save() error {
 	if err != nil {
 		return fmt.Errorf("encode the cluster's state: %w", err)
 	}
-	if err := durable.Write(d.statePath(), append(b, '\n'), 0o600); err != nil {
+	if err := atomicfile.Write(d.statePath(), append(b, '\n'), 0o600); err != nil {
 		return fmt.Errorf("write the cluster's state: %w", err)
 	}
 	return nil
@@ -183,7 +182,7 @@ func (d *directory) save() error {
 
 // discard removes the files created by openDir and create after cluster creation has failed.
 func (d *directory) discard() error {
-	names := []string{secretsFile + durable.TempSuffix, stateFile + durable.TempSuffix, lockFile, logsDir}
+	names := []string{secretsFile + atomicfile.TempSuffix, stateFile + atomicfile.TempSuffix, lockFile, logsDir}
 	if d.createdSecrets {
 		names = append(names, secretsFile)
 	}

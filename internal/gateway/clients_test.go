@@ -8,7 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy to make a statement wait for a connection.

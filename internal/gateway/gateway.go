@@ -23,14 +23,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -75,7 +74,7 @@ type gateway struct {
 	creds     credentials.Credentials
 	topo      *topo.Topo
 	reg       *prometheus.Registry
-	targets   *target.Watcher
+	targets   *discovery.Watcher
 	accounts  accounts
 	shared    *session.Shared
 	memory    *budget.Budget       // for large statements
@@ -97,7 +96,7 @@ func (g *gateway) run(ctx context.Context) error {
 		return fmt.Errorf("listen for clients: %w", err)
 	}
 	defer lis.Close()
-	g.targets = target.NewWatcher(g.topo, target.Config{NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log})
+	g.targets = discovery.NewWatcher(g.topo, discovery.Config{NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
 	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })
@@ -214,7 +213,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Targets: g.targets, Plans: plans, Scopes: route.NewScopes(),
 		Prepared:  &prepared.Config{Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB},
-		Variables: &variables.Config{Settings: settings.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB},
+		Variables: &variables.Config{Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB},
 		Clients:   reg, Server: server,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess, Restrictions: g.accounts.restrictions,
 		Limits: session.Limits{

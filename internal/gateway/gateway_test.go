@@ -18,7 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // fixture is a gateway in front of two real servers, with an unsharded keyspace "main" and a sharded keyspace "shop".

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // loadCases lists input files and their LOAD DATA options. Each row starts with a number, the table's sharding key.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestProtocol sends the same packets directly to a server and through the gateway, and compares the responses byte by byte.

@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestSharded tests sessions on a keyspace with two shards. Rows 1, 2 and 3 of sbtest1 are on the first shard, and rows 4, 6 and 7 on the second.

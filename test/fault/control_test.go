@@ -11,11 +11,11 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/orch/share"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-	"github.com/pelorusdb/pelorus/test/mortal/order"
-	"github.com/pelorusdb/pelorus/test/site"
+	"github.com/pelorusdb/pelorus/test/harness/failpoint"
+	"github.com/pelorusdb/pelorus/test/harness/site"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
@@ -75,8 +75,8 @@ func (s *siteFixture) crashControlAt(step string, at run.At) (restore func()) {
 	}
 	s.waitControlsReady()
 	// Let the locks and registrations of the two replaced nodes expire, so that only one crash is measured.
-	pause(s.t.Context(), 2*share.RegistrationTTL)
-	trigger := order.Trigger{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
+	pause(s.t.Context(), 2*orch.RegistrationTTL)
+	trigger := failpoint.Trigger{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
 	if err := trigger.Arm(file); err != nil {
 		s.t.Fatal(err)
 	}

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/test/servers"
-	"github.com/pelorusdb/pelorus/test/site"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/site"
 
 	"golang.org/x/sys/unix"
 )

@@ -19,8 +19,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/cluster"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // long reports whether long tests are enabled (`make test-long`).

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/test/lan"
-	"github.com/pelorusdb/pelorus/test/site"
+	"github.com/pelorusdb/pelorus/test/harness/lan"
+	"github.com/pelorusdb/pelorus/test/harness/site"
 )
 
 // fault is one row of the fault table.

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // gateway is an additional gateway process started by a test.

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/test/cluster"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // startMinimalCluster starts a cluster with one shard and one tablet.

@@ -12,7 +12,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
 // pauseProcesses sends SIGSTOP to processes, as if their host were suspended. They resume when the returned function is called or the test ends.
@@ -69,7 +69,7 @@ func pauseDuration() time.Duration {
 	if long() {
 		return 20 * time.Second
 	}
-	return 2 * reign.LeaseTTL
+	return 2 * leadership.LeaseTTL
 }
 
 // failoverFromPausedPrimary pauses a primary and its agent while another tablet is promoted. Clients must continue on the new primary. After resuming, the old primary must be fenced first and must not acknowledge any queued write.
@@ -155,8 +155,8 @@ func leaseWithoutEtcd(w *fixture) {
 		}
 	}
 	w.t.Logf("%s was writable for %.2f s after the last response from another agent", first, writableFor.Seconds())
-	if writableFor > reign.LeaseTTL {
-		w.t.Errorf("the isolated primary was writable for %v, longer than its lease of %v", writableFor, reign.LeaseTTL)
+	if writableFor > leadership.LeaseTTL {
+		w.t.Errorf("the isolated primary was writable for %v, longer than its lease of %v", writableFor, leadership.LeaseTTL)
 	}
 	resumeAgents()
 	w.WaitFor("the primary to accept writes on the votes of its peers", func() error {

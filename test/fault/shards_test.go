@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/test/servers"
-	"github.com/pelorusdb/pelorus/test/site"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/site"
 
 	"golang.org/x/sync/errgroup"
 )

@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pelorusdb/pelorus/test/cluster"
-	"github.com/pelorusdb/pelorus/test/lan"
-	"github.com/pelorusdb/pelorus/test/ledger"
-	"github.com/pelorusdb/pelorus/test/servers"
-	"github.com/pelorusdb/pelorus/test/site"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/lan"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/site"
+	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
 // TestTable runs the fault table. For each flavor it starts a multi-host cluster with a continuous write workload, and injects each fault PELORUS_ROUNDS times (default 1). The results of each fault are logged as a table row; `make table` adds the header.
@@ -124,7 +124,7 @@ func newSiteFixture(t *testing.T, o site.Options) *siteFixture {
 	c := site.Start(t, o)
 	t.Logf("%s: started after %.1f s", o.Flavor, time.Since(began).Seconds())
 	s := &siteFixture{t: t, Cluster: c, db: c.DB(0, site.Keyspace), marks: new(int), failpointBinary: sync.OnceValue(func() string { return cluster.FailpointBinary(t) })}
-	ddl := []string{ledger.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)", "CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
+	ddl := []string{workload.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)", "CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
 		"CREATE TABLE heavy (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, pad TEXT NOT NULL)"}
 	for _, q := range ddl {
 		c.Pelorus("schema", "apply", site.Keyspace, "--sql", q)
@@ -136,7 +136,7 @@ func newSiteFixture(t *testing.T, o site.Options) *siteFixture {
 		}
 	}
 	c.WaitFor("the tables at the gateway", func() error {
-		_, err := s.db.Exec("DELETE FROM " + ledger.Table + " WHERE id = 1")
+		_, err := s.db.Exec("DELETE FROM " + workload.Table + " WHERE id = 1")
 		return err
 	})
 	s.waitHealthy()
@@ -192,10 +192,10 @@ func (a *faultStats) row(flavor string, f fault, failed bool) string {
 // runFault runs all rounds of a fault.
 func (s *siteFixture) runFault(f fault) {
 	s.t.Helper()
-	if _, err := s.db.Exec("DELETE FROM " + ledger.Table); err != nil {
+	if _, err := s.db.Exec("DELETE FROM " + workload.Table); err != nil {
 		s.t.Fatal(err)
 	}
-	wl := ledger.Start(s.t, s.db, len(s.Shards()))
+	wl := workload.Start(s.t, s.db, len(s.Shards()))
 	wl.AddTransactions()
 	wl.AddReader(s.DB(1, site.Keyspace), "a reader through another gateway")
 	n := rounds(s.t)
@@ -221,7 +221,7 @@ func (s *siteFixture) runFault(f fault) {
 }
 
 // runRound injects a fault once and waits until the cluster is healthy again.
-func (s *siteFixture) runRound(f fault, wl *ledger.Workload, stats *faultStats) {
+func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats) {
 	s.t.Helper()
 	before, err := s.PrimaryTerm(s.shard())
 	if err != nil {
@@ -297,7 +297,7 @@ func loadAverage(t testing.TB) (load float64) {
 }
 
 // waitWrites waits until every shard accepts writes.
-func (s *siteFixture) waitWrites(wl *ledger.Workload) {
+func (s *siteFixture) waitWrites(wl *workload.Workload) {
 	s.t.Helper()
 	if err := wl.WaitProgress(progressRows, resumeTimeout); err != nil {
 		s.t.Fatalf("writes did not resume: %v", err)
@@ -305,7 +305,7 @@ func (s *siteFixture) waitWrites(wl *ledger.Workload) {
 }
 
 // checkRound reports the violations in a round and returns the number of lost rows.
-func (s *siteFixture) checkRound(f fault, wl *ledger.Workload, p ledger.Stats) (lost int) {
+func (s *siteFixture) checkRound(f fault, wl *workload.Workload, p workload.Stats) (lost int) {
 	s.t.Helper()
 	v, err := wl.Check(s.t.Context(), s.db)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -187,7 +187,7 @@ func (a *agent) confirm(alias string, term uint64) (grantTTL time.Duration, refu
 	}
 	a.disk.term = max(a.disk.term, term)
 	if a.w.bug(bugIgnoresTerm) {
-		return reign.GrantTTL, "", 0
+		return leadership.GrantTTL, "", 0
 	}
 	grantTTL, refusal = a.voter.Grant(a.boot(), term, lease.TermState{Seen: a.disk.term, Revoked: a.disk.revoked})
 	if a.disk.term > term {
@@ -242,7 +242,7 @@ func (a *agent) request(p *engine.Proc, action lease.Action) {
 
 func (a *agent) acquireLease(_ *engine.Proc, t *topo.Topo, term uint64) error {
 	a.releaseLease(t)
-	id, err := t.Grant(ctx, reign.LeaseTTL)
+	id, err := t.Grant(ctx, leadership.LeaseTTL)
 	if err != nil {
 		return err
 	}

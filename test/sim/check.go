@@ -7,7 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
 
@@ -158,7 +158,7 @@ func (j *checker) exempt(t *tablet) bool {
 	case !a.Up():
 		return false
 	default: // a restarted agent relies on its predecessor's lease
-		return (a.view == nil || !a.core.View().Leased) && now-a.startedAt < reign.LeaseTTL
+		return (a.view == nil || !a.core.View().Leased) && now-a.startedAt < leadership.LeaseTTL
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	records "github.com/pelorusdb/pelorus/internal/orch/ledger"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
@@ -29,7 +29,7 @@ type node struct {
 	// All remaining fields are reset when the process restarts.
 	view    *snapshot
 	viewAt  time.Time
-	history *records.History
+	history *policy.History
 	state   decision.State
 	streams map[*tablet]*stream
 	probes  map[*tablet]probeResult
@@ -66,7 +66,7 @@ func (n *node) start() {
 	n.own, n.seen = map[string]bool{}, map[string]observedRevision{}
 	n.w.etcd.watch(n.Actor, func(s *snapshot) {
 		n.view, n.viewAt = s, n.wall()
-		n.history = records.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev}, n.history, n.wall())
+		n.history = policy.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev}, n.history, n.wall())
 		n.work.Fire()
 	})
 	if n.w.spec.ShardOwnership {

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
@@ -52,7 +52,7 @@ func (d *driver) revoke() error {
 		return err
 	}
 	r := &revocation{driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()), ev: recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}}}
-	r.termination.UsesLeases, r.termination.Termination = true, reign.Termination{Primary: r.old.alias, Revocations: map[string]reign.Revocation{}}
+	r.termination.UsesLeases, r.termination.Termination = true, leadership.Termination{Primary: r.old.alias, Revocations: map[string]leadership.Revocation{}}
 	for _, t := range d.n.w.tablets {
 		r.termination.Tablets = append(r.termination.Tablets, t.alias)
 	}
@@ -102,7 +102,7 @@ func (r *revocation) stop(p *engine.Proc, t *tablet, ignoreFailure bool) {
 		}
 	}
 	var got recovery.ReportedPosition
-	grantRemaining := reign.GrantTTL
+	grantRemaining := leadership.GrantTTL
 	has, err := engine.Call(p, t.agent.Actor, stopReceiverTimeout, func(q *engine.Proc) (progress, error) { return t.agent.stopReceiverCall(q, r.term()) })
 	if err == nil {
 		got, grantRemaining = recovery.ReportedPosition{Received: has.received, Applied: &has.applied}, has.grantRemaining
@@ -114,7 +114,7 @@ func (r *revocation) stop(p *engine.Proc, t *tablet, ignoreFailure bool) {
 	}
 	r.ev.Stopped[t.alias] = got
 	if err == nil || isAgentError(err) {
-		r.termination.Revocations[t.alias] = reign.Revocation{At: r.n.wall(), GrantRemaining: &grantRemaining}
+		r.termination.Revocations[t.alias] = leadership.Revocation{At: r.n.wall(), GrantRemaining: &grantRemaining}
 	}
 	r.changed.Fire()
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
 	"google.golang.org/protobuf/proto"
@@ -151,7 +151,7 @@ func (w *world) host(name string) *engine.Host {
 
 // newLeaseMachine creates an agent's lease state machine.
 func (w *world) newLeaseMachine(a *agent) leaseMachine {
-	c := lease.New(reign.LeaseTTL)
+	c := lease.New(leadership.LeaseTTL)
 	if w.bug(bugClockIgnoresPause) {
 		return &pausingClock{Core: c}
 	}

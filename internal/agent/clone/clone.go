@@ -23,7 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 )
 
 // Errors that callers can test with errors.Is.
@@ -235,7 +235,7 @@ func (c *Cloner) writeRecord(next record) error {
 	if err := c.checkFailpoint(); err != nil {
 		return err
 	}
-	if err := durable.Write(c.recordPath(), b, 0o640); err != nil {
+	if err := atomicfile.Write(c.recordPath(), b, 0o640); err != nil {
 		return fmt.Errorf("write the clone record: %w", err)
 	}
 	c.mu.Lock()

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 
 	"golang.org/x/sys/unix"
@@ -114,7 +114,7 @@ func (c *Cloner) swap(ctx context.Context) error {
 	if err := c.rename(fresh, data); err != nil {
 		return err
 	}
-	return durable.SyncDir(c.siblingPath(""))
+	return atomicfile.SyncDir(c.siblingPath(""))
 }
 
 func (c *Cloner) stopServer(ctx context.Context) error {
@@ -140,7 +140,7 @@ func (c *Cloner) revert(ctx context.Context) error {
 			return err
 		}
 	}
-	return durable.SyncDir(c.siblingPath(""))
+	return atomicfile.SyncDir(c.siblingPath(""))
 }
 
 // StartFailed records that the server failed to start on the clone. After maxStarts failures the old data is restored. If there was no old data, the clone is removed so that another can start.

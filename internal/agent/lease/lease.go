@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
 // Instant is a point in time measured from boot, including any time the host was suspended.
@@ -270,10 +270,10 @@ func (c *Core) countGrants(now Instant) {
 	if c.peers == nil {
 		return
 	}
-	need := reign.Quorum(len(c.peers)+1) - 1
+	need := leadership.Quorum(len(c.peers)+1) - 1
 	if need == 0 {
 		if c.needsGrants(now) {
-			c.extend(now, now.Add(reign.GrantTTL))
+			c.extend(now, now.Add(leadership.GrantTTL))
 		}
 		return
 	}
@@ -341,7 +341,7 @@ func (c *Core) expiryReason(now Instant) string {
 	if len(c.peers) == 0 {
 		return reason
 	}
-	return fmt.Sprintf("%s, and fewer than %d of %d other tablets granted a lease", reason, reign.Quorum(len(c.peers)+1)-1, len(c.peers))
+	return fmt.Sprintf("%s, and fewer than %d of %d other tablets granted a lease", reason, leadership.Quorum(len(c.peers)+1)-1, len(c.peers))
 }
 
 func (c *Core) fenceAt() Instant { return c.until.Add(-c.margin()) }

@@ -14,7 +14,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 )
 
 // rsaBits and validYears match the files that MySQL generates.
@@ -78,5 +78,5 @@ func writeKey(dir, name string, key crypto.Signer) error {
 }
 
 func writePEM(dir, name, kind string, der []byte, mode fs.FileMode) error {
-	return durable.Write(filepath.Join(dir, name), pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), mode)
+	return atomicfile.Write(filepath.Join(dir, name), pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), mode)
 }

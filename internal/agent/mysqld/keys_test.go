@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestKeys verifies that MySQL uses the generated keys for mutual TLS and for password exchange without TLS, and that each server gets different keys.

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 )
 
 // Renumber picks one of randomIDCount IDs starting at minRandomID. The range is above the UIDs that operators give tablets and below the IDs of binlog readers.
@@ -28,7 +28,7 @@ func (s *Server) Starts() uint64 { return s.starts.Load() }
 // Renumber picks a random server_id and persists it for future starts. It does not change a running server.
 func (s *Server) Renumber() (uint32, error) {
 	id := minRandomID + rand.Uint32N(randomIDCount)
-	if err := durable.Write(s.idFile(), fmt.Appendf(nil, "%d %d\n", s.cfg.ServerID, id), 0o640); err != nil {
+	if err := atomicfile.Write(s.idFile(), fmt.Appendf(nil, "%d %d\n", s.cfg.ServerID, id), 0o640); err != nil {
 		return 0, fmt.Errorf("persist the new server_id: %w", err)
 	}
 	s.id.Store(id)

@@ -18,7 +18,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	"github.com/pelorusdb/pelorus/internal/agent/extra"
+	"github.com/pelorusdb/pelorus/internal/agent/errant"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -69,10 +69,10 @@ type Config struct {
 // Rejoin serves the RPCs for errant transactions and clones. The agent calls PreserveBinlogs, AdvanceClone, StartFailed, Started, OnReplica, BeforePromote and OnPrimary directly, serialized with other operations on the server.
 type Rejoin struct {
 	cfg     Config
-	store   *extra.Store
+	store   *errant.Store
 	clones  *clone.Cloner
 	donor   *clone.Donor
-	binlogs extra.Binlogs
+	binlogs errant.Binlogs
 	// saveMu serializes writes of errant transaction files.
 	saveMu sync.Mutex
 	// tasks passes work to Run. Senders do not wait, because the disk may be stalled.
@@ -88,7 +88,7 @@ type Rejoin struct {
 
 // New creates a Rejoin and loads the state left by a previous agent.
 func New(cfg Config) (*Rejoin, error) {
-	r := &Rejoin{cfg: cfg, store: extra.Open(cfg.Dir), tasks: make(chan task)}
+	r := &Rejoin{cfg: cfg, store: errant.Open(cfg.Dir), tasks: make(chan task)}
 	if cfg.Server == nil {
 		return r, nil
 	}
@@ -199,7 +199,7 @@ func releaseError(ctx context.Context, err error) error {
 }
 
 // saveStopped saves the errant transactions in a stopped server's binlogs, and any truncated transactions that still await comparison.
-func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history extra.Primary) error {
+func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Primary) error {
 	logs, err := r.decoder()
 	if err != nil {
 		return err
@@ -217,7 +217,7 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history extra.Prima
 	if found.Empty() {
 		return nil
 	}
-	f, err := r.store.Save(ctx, logs, found, extra.Cause{Term: p.Term, Reason: errantReason(p)})
+	f, err := r.store.Save(ctx, logs, found, errant.Cause{Term: p.Term, Reason: errantReason(p)})
 	if err == nil {
 		r.logSaved(f)
 	}
@@ -283,17 +283,17 @@ func (r *Rejoin) logSaved(f *tabletv1.ErrantFile) {
 }
 
 // decoder returns the server's binlogs together with the tool that decodes them.
-func (r *Rejoin) decoder() (extra.Binlogs, error) {
+func (r *Rejoin) decoder() (errant.Binlogs, error) {
 	names := []string{"mysqlbinlog"}
 	if r.cfg.Server.Binary().Flavor.IsMariaDB() {
 		names = []string{"mariadb-binlog", "mysqlbinlog"}
 	}
 	tool, err := r.cfg.Server.Binary().Tool(names...)
-	return extra.Binlogs{Dir: r.binlogs.Dir, Tool: tool}, err
+	return errant.Binlogs{Dir: r.binlogs.Dir, Tool: tool}, err
 }
 
 // primaryHistory returns the primary's GTID state. The primary must have written its term marker, because only then has it applied everything it will get from earlier terms.
-func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out extra.Primary, err error) {
+func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out errant.Primary, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	fl := r.cfg.Server.Binary().Flavor
@@ -315,7 +315,7 @@ func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out extra.Prima
 }
 
 // historyOf extracts the GTID history from a server's state.
-func historyOf(fl *flavor.Flavor, alias string, st flavor.State) (out extra.Primary, err error) {
+func historyOf(fl *flavor.Flavor, alias string, st flavor.State) (out errant.Primary, err error) {
 	if out.Executed, err = parse(fl, st.Executed); err != nil || !fl.IsMariaDB() {
 		return out, err
 	}
@@ -327,7 +327,7 @@ func historyOf(fl *flavor.Flavor, alias string, st flavor.State) (out extra.Prim
 }
 
 // localHistory returns the GTID state of the local server.
-func (r *Rejoin) localHistory(ctx context.Context) (out extra.Server, err error) {
+func (r *Rejoin) localHistory(ctx context.Context) (out errant.Server, err error) {
 	fl := r.cfg.Server.Binary().Flavor
 	st, err := repl.ReadState(ctx, r.cfg.DB, fl)
 	if err != nil {
@@ -349,10 +349,10 @@ func parse(fl *flavor.Flavor, text *string) (gtid.Position, error) {
 
 // comparison is the result of checking the local server for errant transactions.
 type comparison struct {
-	local   extra.Server
-	primary extra.Primary
-	found   extra.Found
-	logs    extra.Binlogs
+	local   errant.Server
+	primary errant.Primary
+	found   errant.Found
+	logs    errant.Binlogs
 }
 
 // compare finds the local server's errant transactions. It reads the local position and binlog end before the primary's position, so that concurrent writes on the primary do not appear errant.
@@ -374,18 +374,18 @@ func (r *Rejoin) compare(ctx context.Context, p Primary) (c comparison, err erro
 }
 
 // binlogEnd returns the server's current binlog position, which is a transaction boundary.
-func (r *Rejoin) binlogEnd(ctx context.Context) (extra.EndPosition, error) {
+func (r *Rejoin) binlogEnd(ctx context.Context) (errant.EndPosition, error) {
 	res, err := r.cfg.DB.Query(ctx, r.cfg.Server.Binary().Flavor.BinlogStatusQuery())
 	if err != nil {
-		return extra.EndPosition{}, err
+		return errant.EndPosition{}, err
 	}
 	if len(res.Rows) != 1 {
-		return extra.EndPosition{}, fmt.Errorf("binlog status has %d rows, expected one", len(res.Rows))
+		return errant.EndPosition{}, fmt.Errorf("binlog status has %d rows, expected one", len(res.Rows))
 	}
 	row := res.Map(0)
 	size, err := strconv.ParseInt(row["Position"], 10, 64)
 	if err != nil {
-		return extra.EndPosition{}, fmt.Errorf("invalid binlog offset %q", row["Position"])
+		return errant.EndPosition{}, fmt.Errorf("invalid binlog offset %q", row["Position"])
 	}
-	return extra.EndPosition{File: filepath.Base(row["File"]), Size: size}, nil
+	return errant.EndPosition{File: filepath.Base(row["File"]), Size: size}, nil
 }

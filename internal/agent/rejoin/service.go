@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
-	"github.com/pelorusdb/pelorus/internal/agent/extra"
+	"github.com/pelorusdb/pelorus/internal/agent/errant"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
@@ -69,7 +69,7 @@ func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.S
 	if c.found.Saveable() == "" {
 		return connect.NewResponse(out), nil
 	}
-	if out.File, err = r.store.Save(ctx, c.logs, c.found, extra.Cause{Term: p.Term, Reason: errantReason(p)}); err != nil {
+	if out.File, err = r.store.Save(ctx, c.logs, c.found, errant.Cause{Term: p.Term, Reason: errantReason(p)}); err != nil {
 		return nil, unavailable(err)
 	}
 	r.logSaved(out.File)
@@ -88,7 +88,7 @@ func (r *Rejoin) ListErrant(context.Context, *connect.Request[tabletv1.ListErran
 // ReadErrant reads a chunk of an errant transaction file.
 func (r *Rejoin) ReadErrant(_ context.Context, req *connect.Request[tabletv1.ReadErrantRequest]) (*connect.Response[tabletv1.ReadErrantResponse], error) {
 	data, err := r.store.Read(req.Msg.GetName(), int64(req.Msg.GetOffset()))
-	if errors.Is(err, extra.ErrNotFound) {
+	if errors.Is(err, errant.ErrNotFound) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
 	}
 	if err != nil {

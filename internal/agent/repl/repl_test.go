@@ -12,14 +12,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	"github.com/pelorusdb/pelorus/internal/agent/sidecar"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // testServer is a server with accounts, sidecar and semi-sync, but without an agent.
@@ -40,7 +40,7 @@ func newTestServer(t *testing.T, flavorKind string, id uint32, creds credentials
 	if s.fl, _, err = flavor.Detect(s.Version); err != nil {
 		t.Fatal(err)
 	}
-	statements := append([]string{s.fl.NoBinlog()}, sidecar.PlanSidecar(sidecar.SidecarTables(), sidecar.SidecarSchema{}, sidecar.SidecarVersion)...)
+	statements := append([]string{s.fl.NoBinlog()}, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, bootstrap.SidecarVersion)...)
 	for _, a := range []flavor.Account{{User: creds.DBA.User, Password: creds.DBA.Password, Role: flavor.RoleDBA}, {User: creds.App.User, Password: creds.App.Password, Role: flavor.RoleApp}, {User: creds.Repl.User, Password: creds.Repl.Password, Role: flavor.RoleRepl}} {
 		statements = append(statements, s.fl.CreateAccount(a)...)
 		statements = append(statements, s.fl.Grants(a, "shop")...)

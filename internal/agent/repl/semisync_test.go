@@ -6,7 +6,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestSemiSyncReader verifies that cached variable names yield the same settings as discovery, and that removing the plugin is detected.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // fakeIdentity implements repl.Identity and counts the calls to Renumber.

@@ -14,10 +14,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -26,7 +26,7 @@ import (
 
 // Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
-	Targets       *target.Watcher
+	Targets       *discovery.Watcher
 	Sequences     *exec.Sequences
 	Committer     *txn.Committer
 	Merge         exec.Limits // memory limits for a multi-shard statement
@@ -278,7 +278,7 @@ func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
 }
 
 // Endpoint selects the shard's server for the current statement. It waits if the shard has no primary.
-func (b *Backend) Endpoint(sh *target.Shard, write bool) (*target.Endpoint, error) {
+func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
 	ep, err := b.Route.Endpoint(b.WaitContext(), sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
@@ -287,12 +287,12 @@ func (b *Backend) Endpoint(sh *target.Shard, write bool) (*target.Endpoint, erro
 }
 
 // Get returns a connection to ep with the session's settings, for use by one statement.
-func (b *Backend) Get(ep *target.Endpoint) (*pool.Conn, error) {
+func (b *Backend) Get(ep *discovery.Endpoint) (*pool.Conn, error) {
 	return ep.Get(b.WaitContext(), b.Class, b.Settings)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to retry on. It returns false if waiting cannot resolve the error.
-func (b *Backend) BufferIfUnreachable(waitCtx context.Context, h *route.BufferState, sh *target.Shard, ep *target.Endpoint, err error) (*target.Endpoint, bool) {
+func (b *Backend) BufferIfUnreachable(waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error) (*discovery.Endpoint, bool) {
 	if !route.IsUnreachable(err) {
 		return nil, false
 	}
@@ -300,7 +300,7 @@ func (b *Backend) BufferIfUnreachable(waitCtx context.Context, h *route.BufferSt
 }
 
 // WriteNotApplied reports whether a write whose connection to the shard's primary was lost definitely had no effect. It may block to find out. A false result means that the outcome is unknown.
-func (b *Backend) WriteNotApplied(sh *target.Shard, c *pool.Conn, err error) bool {
+func (b *Backend) WriteNotApplied(sh *discovery.Shard, c *pool.Conn, err error) bool {
 	return b.Route.WriteNotApplied(b.WaitContext(), sh, c, err)
 }
 
@@ -310,7 +310,7 @@ func (b *Backend) WriteNotAppliedOn(p *ShardSession, err error) bool {
 }
 
 // ConnectError converts an error from Get into the error for the client.
-func (b *Backend) ConnectError(ep *target.Endpoint, err error) error {
+func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if reason := b.Interrupted(); reason != nil {
 		return reason
 	}

@@ -9,10 +9,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -83,7 +83,7 @@ func TestTxnActive(t *testing.T) {
 
 // With transaction_mode=single, a transaction may read from any shard but write to only one.
 func TestSingleModeAllowsOneWriteShard(t *testing.T) {
-	a, c := &target.Shard{Name: "-80"}, &target.Shard{Name: "80-"}
+	a, c := &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"}
 	b := newTestBackend(t, nil)
 	b.Tx.Mode = txn.Single
 	b.Tx.shardSessions = []*ShardSession{{shard: a, wrote: true}, {shard: c}}
@@ -189,7 +189,7 @@ func TestBeginSQL(t *testing.T) {
 }
 
 func TestConnectError(t *testing.T) {
-	ep := &target.Endpoint{Alias: "z-1", Addr: "h:3306", Pool: pool.New(pool.Config{Max: 7})}
+	ep := &discovery.Endpoint{Alias: "z-1", Addr: "h:3306", Pool: pool.New(pool.Config{Max: 7})}
 	denied := &wire.MySQLError{Errno: 1045, Message: "Access denied"}
 	for _, c := range []struct {
 		err      error
@@ -223,7 +223,7 @@ func TestRetryReusesMemoizedValues(t *testing.T) {
 		if attempt.retry {
 			b.MarkRetry()
 		}
-		r := b.Statement(&target.Snapshot{})
+		r := b.Statement(&discovery.Snapshot{})
 		for _, n := range attempt.want {
 			if got, err := exec.Once(r, "s", next); err != nil || got != n {
 				t.Errorf("attempt %d: %d, %v; want %d", i+1, got, err, n)

@@ -4,14 +4,14 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 // Describe prepares a statement on the shard and returns its parameter and column definitions.
-func (b *Backend) Describe(sh *target.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
+func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
 	if p := b.Tx.find(sh); p != nil {
 		if params, cols, err = b.describeOn(p.Conn, text); err != nil {
 			err = b.describeFailed(p, err)

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -23,7 +23,7 @@ import (
 // Statement is the execution state of one statement. It implements exec.Session.
 type Statement struct {
 	b    *Backend
-	snap *target.Snapshot
+	snap *discovery.Snapshot
 	plan *plan.Plan
 	// locks describes how the statement uses named locks.
 	locks rewrite.Locks
@@ -40,22 +40,22 @@ type Statement struct {
 func (r *Statement) InTransaction() bool { return r.b.Tx.explicit || !r.b.Tx.Autocommit }
 
 // Snapshot returns the topology snapshot that the statement uses.
-func (r *Statement) Snapshot() *target.Snapshot { return r.snap }
+func (r *Statement) Snapshot() *discovery.Snapshot { return r.snap }
 
 // Statement starts the execution of a statement with the given topology snapshot.
-func (b *Backend) Statement(snap *target.Snapshot) *Statement {
+func (b *Backend) Statement(snap *discovery.Snapshot) *Statement {
 	b.effects.begin()
 	return &Statement{b: b, snap: snap}
 }
 
 // LockingStatement is like Statement, for a statement that uses named locks.
-func (b *Backend) LockingStatement(snap *target.Snapshot, locks rewrite.Locks) *Statement {
+func (b *Backend) LockingStatement(snap *discovery.Snapshot, locks rewrite.Locks) *Statement {
 	return &Statement{b: b, snap: snap, locks: locks}
 }
 
 var _ exec.Session = (*Statement)(nil)
 
-func (r *Statement) shard(ref exec.ShardRef) (*target.Shard, error) {
+func (r *Statement) shard(ref exec.ShardRef) (*discovery.Shard, error) {
 	ks := r.snap.Keyspaces[ref.Keyspace]
 	if ks == nil {
 		return nil, errcode.New(errcode.NoSuchKeyspace, ref.Keyspace)
@@ -146,7 +146,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 }
 
 // queryAutocommit runs a statement outside a transaction and holds a pooled connection until the rows are closed. waitCtx bounds every wait except the wait for the server's response.
-func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *target.Shard, ep *target.Endpoint, q exec.Query) (exec.Rows, error) {
+func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, q exec.Query) (exec.Rows, error) {
 	b := r.b
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
@@ -195,7 +195,7 @@ func isConnBroken(err error) bool {
 }
 
 // finishAutocommit releases the connection of a statement that ran outside a transaction, and returns the error for the client. If a stored procedure left a transaction open, the session adopts it.
-func (r *Statement) finishAutocommit(sh *target.Shard, c *pool.Conn, ok wire.OK, err error, write bool) error {
+func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.OK, err error, write bool) error {
 	b := r.b
 	if err != nil {
 		if isConnBroken(err) {
@@ -222,7 +222,7 @@ func (r *Statement) finishAutocommit(sh *target.Shard, c *pool.Conn, ok wire.OK,
 }
 
 // WithConn runs f on the transaction's connection to a shard, or on a pooled connection if there is no transaction. replay lists the statements that f runs, for the redo log of a write. The last one corresponds to pl, and f returns its insert ID and row counts. f is responsible for collecting warnings.
-func (r *Statement) WithConn(sh *target.Shard, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error)) (wire.OK, error) {
+func (r *Statement) WithConn(sh *discovery.Shard, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error)) (wire.OK, error) {
 	b := r.b
 	r.plan = pl
 	if err := b.CheckShardAllowed(sh, q.Write); err != nil {

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
@@ -22,7 +22,7 @@ import (
 // ShardSession is a session's connection to one shard, with the transaction state on that connection.
 type ShardSession struct {
 	Conn         *pool.Conn
-	shard        *target.Shard
+	shard        *discovery.Shard
 	server       *pool.Pool
 	begun        bool // START TRANSACTION was sent, or the server reports an open transaction
 	maybeBegun   bool // a statement failed with autocommit=0; ERR packets carry no status
@@ -99,7 +99,7 @@ func (t *Txn) SetNext(text string) error {
 	return nil
 }
 
-func (t *Txn) find(sh *target.Shard) *ShardSession {
+func (t *Txn) find(sh *discovery.Shard) *ShardSession {
 	for _, p := range t.shardSessions {
 		if p.shard.Name == sh.Name && p.shard.Keyspace.Name == sh.Keyspace.Name {
 			return p
@@ -109,7 +109,7 @@ func (t *Txn) find(sh *target.Shard) *ShardSession {
 }
 
 // Adopt adds c to the session's transaction after a stored procedure has begun a transaction on it.
-func (b *Backend) Adopt(sh *target.Shard, c *pool.Conn) {
+func (b *Backend) Adopt(sh *discovery.Shard, c *pool.Conn) {
 	b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
 }
 
@@ -148,7 +148,7 @@ func (b *Backend) ApplySettings(sql string) error {
 }
 
 // LockTables runs LOCK TABLES on the shards.
-func (b *Backend) LockTables(shards []*target.Shard, sql string) error {
+func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 	b.Tx.reserved, b.Tx.locked = true, true
 	for _, sh := range shards {
 		p, err := b.ShardSession(b.WaitContext(), sh, false)
@@ -185,7 +185,7 @@ func (b *Backend) UnlockTables() error {
 const beginText = "START TRANSACTION"
 
 // ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for a connection.
-func (b *Backend) ShardSession(ctx context.Context, sh *target.Shard, write bool) (*ShardSession, error) {
+func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
 	t := &b.Tx
 	b.txMu.Lock()
 	p := t.find(sh)
@@ -213,11 +213,11 @@ func (b *Backend) ShardSession(ctx context.Context, sh *target.Shard, write bool
 }
 
 // getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent it waits for the new primary. This is safe because nothing has run on the shard yet.
-func (b *Backend) getBuffered(ctx context.Context, sh *target.Shard, ep *target.Endpoint) (*pool.Conn, *target.Endpoint, error) {
+func (b *Backend) getBuffered(ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint) (*pool.Conn, *discovery.Endpoint, error) {
 	return b.getBufferedWith(ctx, sh, ep, b.Settings)
 }
 
-func (b *Backend) getBufferedWith(ctx context.Context, sh *target.Shard, ep *target.Endpoint, settings *pool.Settings) (*pool.Conn, *target.Endpoint, error) {
+func (b *Backend) getBufferedWith(ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
 		c, err := ep.Get(ctx, b.Class, settings)
@@ -329,7 +329,7 @@ func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
 }
 
 // CheckShardAllowed returns an error if the transaction may not run a statement on sh. With transaction_mode=single it rejects a write to a second shard. It rejects every statement once rows that the transaction used have moved to other shards, because its locks on them are lost. HandleError then rolls back the transaction.
-func (b *Backend) CheckShardAllowed(sh *target.Shard, write bool) error {
+func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
@@ -344,7 +344,7 @@ func (b *Backend) CheckShardAllowed(sh *target.Shard, write bool) error {
 	return nil
 }
 
-func (b *Backend) shardReplaced(sh *target.Shard) bool {
+func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 	ks := b.cfg.Targets.CurrentKeyspace(sh)
 	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
 }

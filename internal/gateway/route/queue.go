@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 )
 
 // BufferLimiter limits the statements that a gateway buffers while they wait for a primary. Statements over the limit fail immediately with a retryable error. A nil BufferLimiter is unlimited. It is safe for concurrent use.
@@ -48,6 +48,6 @@ func (q *BufferLimiter) release(n int) {
 }
 
 // bufferFullError returns the error for a statement that does not fit in the buffer.
-func bufferFullError(sh *target.Shard) error {
+func bufferFullError(sh *discovery.Shard) error {
 	return errcode.New(errcode.BufferFull, sh.Keyspace.Name+"/"+sh.Name)
 }

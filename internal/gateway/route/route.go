@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -55,7 +55,7 @@ func (t *Scopes) Intern(s Scope) *Scope {
 }
 
 // Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or a system schema. An omitted keyspace means currentKeyspace. The keyspace and shard must exist.
-func Parse(snap *target.Snapshot, currentKeyspace, name string) (Scope, error) {
+func Parse(snap *discovery.Snapshot, currentKeyspace, name string) (Scope, error) {
 	ks, typ, hasType := strings.Cut(name, "@")
 	ks, shard, _ := strings.Cut(ks, ":")
 	if hasType {
@@ -89,7 +89,7 @@ func SystemSchema(name string) bool {
 
 // Router selects shards and servers for one session. All methods except Find are safe for concurrent use.
 type Router struct {
-	Targets     *target.Watcher
+	Targets     *discovery.Watcher
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
 	ReplicaSeed uint32        // spreads sessions over replicas; should differ per session
 	Scope       *Scope
@@ -102,12 +102,12 @@ type Router struct {
 }
 
 // Snapshot returns the current topology for the session's tablet type.
-func (r *Router) Snapshot() *target.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
+func (r *Router) Snapshot() *discovery.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
 
 // ErrMoved means that a shard is no longer serving and its rows have moved to other shards. Nothing was sent, and the caller must plan the statement again.
 var ErrMoved = errors.New("its rows have moved to other shards")
 
-func movedError(sh *target.Shard) error {
+func movedError(sh *discovery.Shard) error {
 	return errcode.Wrap(errcode.NoPrimary, ErrMoved, sh.Keyspace.Name+"/"+sh.Name)
 }
 
@@ -115,7 +115,7 @@ func movedError(sh *target.Shard) error {
 var ErrNotFast = errors.New("statement cannot use the fast path")
 
 // Find returns the shard of a fast plan, or ErrNotFast. It does not allocate.
-func (r *Router) Find(snap *target.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (*target.Shard, error) {
+func (r *Router) Find(snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (*discovery.Shard, error) {
 	if f.Keyspace == "" {
 		return r.AnyShard(snap)
 	}
@@ -153,7 +153,7 @@ func (r *Router) Find(snap *target.Snapshot, f *plan.Fast, sql []byte, slots []p
 	return nil, ErrNotFast
 }
 
-func shardForID(ks *target.Keyspace, id []byte) (*target.Shard, error) {
+func shardForID(ks *discovery.Keyspace, id []byte) (*discovery.Shard, error) {
 	if sh := ks.Find(id); sh != nil {
 		return sh, nil
 	}
@@ -187,7 +187,7 @@ func (r *Router) locate(f *plan.Fast, sql []byte, slots []parse.Slot, params []v
 }
 
 // AnyShard returns a serving shard of the session's keyspace, or else of any keyspace visible to the user. Visibility matters because the statement may refer to tables that were not checked against the user's permissions.
-func (r *Router) AnyShard(snap *target.Snapshot) (*target.Shard, error) {
+func (r *Router) AnyShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	if ks := snap.Keyspaces[r.Scope.Keyspace]; ks != nil && len(ks.Shards) > 0 {
 		return ks.Shards[0], nil
 	}
@@ -205,7 +205,7 @@ func (r *Router) AnyShard(snap *target.Snapshot) (*target.Shard, error) {
 }
 
 // AnyShardForPlan returns any shard that has the plan's tables, for metadata requests that every such shard can answer.
-func (r *Router) AnyShardForPlan(snap *target.Snapshot, p *plan.Plan) (*target.Shard, error) {
+func (r *Router) AnyShardForPlan(snap *discovery.Snapshot, p *plan.Plan) (*discovery.Shard, error) {
 	name := r.Scope.Keyspace
 	if p.Fast != nil {
 		name = p.Fast.Keyspace
@@ -228,8 +228,8 @@ func (r *Router) AnyShardForPlan(snap *target.Snapshot, p *plan.Plan) (*target.S
 }
 
 // NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions. It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the first shard of the first keyspace. All gateways choose the same shard.
-func NamedLockShard(snap *target.Snapshot) (*target.Shard, error) {
-	var fallback *target.Shard
+func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
+	var fallback *discovery.Shard
 	for _, n := range snap.Names() {
 		shards := snap.Keyspaces[n].Shards
 		if len(shards) == 1 {
@@ -246,7 +246,7 @@ func NamedLockShard(snap *target.Snapshot) (*target.Shard, error) {
 }
 
 // Endpoint chooses the server of a shard for the session's tablet type.
-func (r *Router) Endpoint(ctx context.Context, sh *target.Shard, write bool) (*target.Endpoint, error) {
+func (r *Router) Endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
 	if r.Scope.Primary() {
 		if sh.Primary != nil {
 			return sh.Primary, nil
@@ -266,7 +266,7 @@ func (r *Router) Endpoint(ctx context.Context, sh *target.Shard, write bool) (*t
 }
 
 // Primary returns the shard's current primary. If there is none, it waits for up to WaitPrimary.
-func (r *Router) Primary(ctx context.Context, sh *target.Shard) (*target.Endpoint, error) {
+func (r *Router) Primary(ctx context.Context, sh *discovery.Shard) (*discovery.Endpoint, error) {
 	if !r.Limiter.acquire(r.Bytes) {
 		return nil, bufferFullError(sh)
 	}

@@ -7,23 +7,23 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // snapshot returns a topology with the sharded keyspace shop and the unsharded keyspace main.
-func snapshot() *target.Snapshot {
-	shop, main := &target.Keyspace{Name: "shop"}, &target.Keyspace{Name: "main"}
-	shop.Shards = []*target.Shard{
-		{Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}}, Primary: &target.Endpoint{Alias: "z1-100", Type: "primary"}},
-		{Keyspace: shop, Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*target.Endpoint{
+func snapshot() *discovery.Snapshot {
+	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
+	shop.Shards = []*discovery.Shard{
+		{Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}}, Primary: &discovery.Endpoint{Alias: "z1-100", Type: "primary"}},
+		{Keyspace: shop, Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*discovery.Endpoint{
 			{Alias: "z1-201", Type: "replica"}, {Alias: "z1-202", Type: "replica"}, {Alias: "z1-203", Type: "rdonly"},
 		}},
 	}
-	main.Shards = []*target.Shard{{Keyspace: main, Name: "0"}}
-	return &target.Snapshot{Keyspaces: map[string]*target.Keyspace{"shop": shop, "main": main}}
+	main.Shards = []*discovery.Shard{{Keyspace: main, Name: "0"}}
+	return &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}}
 }
 
 // expectResult compares a call's result with the expected name or error code.

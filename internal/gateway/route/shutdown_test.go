@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // lastWrite is the write that failed when the server was shut down.

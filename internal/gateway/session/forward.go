@@ -9,10 +9,10 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -24,7 +24,7 @@ func (e *fencedError) Error() string { return e.my.Error() }
 func (e *fencedError) Unwrap() error { return e.my }
 
 // runFast sends the statement to one shard and forwards the response. raw is the client's original packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command byte.
-func (s *Session) runFast(sh *target.Shard, p *plan.Plan, body, raw []byte) error {
+func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
 	s.mayCommitPartly = backend.MayOpenTxn(p)
 	if s.back.Tx.Active() {
 		return s.runInTxn(sh, p, body, raw)
@@ -44,7 +44,7 @@ func (s *Session) runFast(sh *target.Shard, p *plan.Plan, body, raw []byte) erro
 }
 
 // runAutocommit runs a statement outside a transaction on a primary or replica. It retries a statement that definitely had no effect: immediately after a lost connection, or after buffering during a reparent. A write whose connection was lost is known to have had no effect only after a planned reparent.
-func (s *Session) runAutocommit(sh *target.Shard, ep *target.Endpoint, write bool, f func(*pool.Conn) error) error {
+func (s *Session) runAutocommit(sh *discovery.Shard, ep *discovery.Endpoint, write bool, f func(*pool.Conn) error) error {
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(ep)
@@ -66,7 +66,7 @@ func (s *Session) runAutocommit(sh *target.Shard, ep *target.Endpoint, write boo
 }
 
 // retryTarget decides how to proceed after a statement failed with err, and returns the server to retry on. It returns nil if the client has received a response, or if the session must end with the returned error.
-func (s *Session) retryTarget(h *route.BufferState, sh *target.Shard, ep *target.Endpoint, c *pool.Conn, write bool, attempt int, err error) (*target.Endpoint, error) {
+func (s *Session) retryTarget(h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, c *pool.Conn, write bool, attempt int, err error) (*discovery.Endpoint, error) {
 	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was already discarded
 		next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 		if !ok {

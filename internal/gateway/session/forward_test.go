@@ -18,13 +18,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -210,7 +209,7 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	t.Cleanup(cancel)
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	top := fakeTopology(t, ctx, server)
-	targets := target.NewWatcher(top, target.Config{Log: log, NewPool: func(addr, _, db string) *pool.Pool {
+	targets := discovery.NewWatcher(top, discovery.Config{Log: log, NewPool: func(addr, _, db string) *pool.Pool {
 		return pool.New(pool.Config{Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: testTimeout, IdleTimeout: time.Minute})
 	}})
 	done := make(chan struct{})
@@ -230,7 +229,7 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	}
 	reg, plans := clients.New(), plancache.New()
 	sh := &Shared{
-		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{Settings: settings.NewSettingsTable(), MaxUser: 10}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg, Server: fakeConfig("9.7.4-pelorus"),
+		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{Settings: variables.NewSettingsTable(), MaxUser: 10}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg, Server: fakeConfig("9.7.4-pelorus"),
 		Backend: &backend.Config{
 			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}), Merge: exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
@@ -243,7 +242,7 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top
 }
 
-func serving(snap *target.Snapshot) bool {
+func serving(snap *discovery.Snapshot) bool {
 	for _, name := range []string{"plain", "sharded"} {
 		ks := snap.Keyspaces[name]
 		if ks == nil || len(ks.Shards) == 0 {

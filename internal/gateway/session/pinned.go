@@ -7,12 +7,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/reply"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -39,7 +38,7 @@ func needsPinnedConn(u *rewrite.Result, p *plan.Plan) bool {
 }
 
 // runPinned runs a statement that assigns user variables, uses named locks or has SQL_CALC_FOUND_ROWS. It runs on a single shard. The variables are set beforehand and read back afterwards on the same connection.
-func (s *Session) runPinned(snap *target.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte, slots []parse.Slot, more bool) error {
+func (s *Session) runPinned(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte, slots []parse.Slot, more bool) error {
 	if p.Fast == nil {
 		if u.Locks != rewrite.NoLocks {
 			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards", "take the lock in a separate statement"))
@@ -87,7 +86,7 @@ func (s *Session) runPinned(snap *target.Snapshot, p *plan.Plan, stmt parse.Stat
 }
 
 // pinnedShard returns the shard for runPinned. A statement that uses named locks runs on the named lock shard.
-func (s *Session) pinnedShard(snap *target.Snapshot, p *plan.Plan, u *rewrite.Result, sql []byte, slots []parse.Slot) (*target.Shard, error) {
+func (s *Session) pinnedShard(snap *discovery.Snapshot, p *plan.Plan, u *rewrite.Result, sql []byte, slots []parse.Slot) (*discovery.Shard, error) {
 	if u.Locks == rewrite.NoLocks {
 		return s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	}
@@ -103,7 +102,7 @@ func (s *Session) pinnedShard(snap *target.Snapshot, p *plan.Plan, u *rewrite.Re
 }
 
 // queryPinned sets the user variables on c, runs the statement and reads the variables back.
-func (s *Session) queryPinned(ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *reply.RowWriter) (ok wire.OK, err error) {
+func (s *Session) queryPinned(ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *RowWriter) (ok wire.OK, err error) {
 	c.Dirty = c.Dirty || len(u.Assigns) > 0
 	if set := s.setUserVarsSQL(u); set != "" {
 		if _, err := c.Exec(ctx, set); err != nil {
@@ -150,7 +149,7 @@ func (s *Session) pullUserVars(ctx context.Context, c *pool.Conn, u *rewrite.Res
 }
 
 // Read runs a query with the user's permissions and sends its rows to sink.
-func (s *Session) Read(snap *target.Snapshot, sql []byte, sink exec.Sink) error {
+func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
 	stmt, err := parse.Parse(sql, s.back.Mode)
 	if err != nil {

@@ -7,12 +7,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -52,7 +52,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if s.isLocal(stmt) {
 		return s.registerPrepared(st, nil, nil)
 	}
-	if err := settings.CheckStatementSet(stmt); err != nil {
+	if err := variables.CheckStatementSet(stmt); err != nil {
 		return s.fail(err)
 	}
 	u := rewrite.Statement(stmt, sql, s.back.Mode, s.Values())
@@ -178,7 +178,7 @@ func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
 }
 
 // preparedPlan returns the statement's fast-path plan, or nil. It rebuilds the plan if the topology has changed.
-func (s *Session) preparedPlan(snap *target.Snapshot, st *prepared.Statement) *plan.Plan {
+func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement) *plan.Plan {
 	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
 		return nil
 	}
@@ -200,7 +200,7 @@ func (s *Session) preparedPlan(snap *target.Snapshot, st *prepared.Statement) *p
 }
 
 // executeFast forwards the binary parameters to one shard, using that connection's handle for the statement.
-func (s *Session) executeFast(sh *target.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
+func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
 	write := p.Writes()
 	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
 	if s.back.Tx.Active() {
@@ -324,7 +324,7 @@ func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
 	return s.resp.OK(wire.OK{Info: "Statement prepared"}, more)
 }
 
-func (s *Session) sqlExecute(snap *target.Snapshot, st *parse.ExecuteStmt, sql []byte, more bool) error {
+func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sql []byte, more bool) error {
 	var text string
 	var err error
 	if st.Immediate != nil {

@@ -18,14 +18,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
-	"github.com/pelorusdb/pelorus/internal/gateway/reply"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -40,7 +38,7 @@ type Limits struct {
 
 // Shared is the state shared by all sessions of a gateway. All fields are safe for concurrent use.
 type Shared struct {
-	Targets   *target.Watcher
+	Targets   *discovery.Watcher
 	Backend   *backend.Config
 	Plans     *plancache.Cache
 	Scopes    *route.Scopes
@@ -69,7 +67,7 @@ type Admin interface {
 // Session is one client connection. Its methods must be called from a single goroutine, except those documented as safe for concurrent use, such as Kill, TimeOut and Drain.
 type Session struct {
 	shared *Shared
-	resp   reply.ResponseWriter
+	resp   ResponseWriter
 	client *clients.Client
 	login  *wire.Login
 	id     uint32
@@ -94,7 +92,7 @@ type Session struct {
 	foundRows    uint64
 	warnings     []backend.Warning
 
-	fastShard *target.Shard // the shard of the current fast-path statement
+	fastShard *discovery.Shard // the shard of the current fast-path statement
 	killed    atomic.Bool
 	drain     clients.DrainState
 
@@ -146,7 +144,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 		shared: sh, id: id, host: host, log: log, ctx: ctx, login: login,
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
-	s.resp = reply.ResponseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
+	s.resp = ResponseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.client = sh.Clients.Add(id, s)
 	s.prepared, s.cursors = prepared.NewSet(sh.Prepared, &s.back.Memory), prepared.NewCursors(s.back)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
@@ -204,7 +202,7 @@ func (s *Session) reset() {
 	s.clearPrepared()
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
 	s.back.Mode = parse.Mode{MariaDB: s.shared.MariaDB, Version: rewrite.VersionNumber(s.shared.Version), IgnoreSpace: ignoreSpace}
-	s.vars.Reset(settings.HandshakeNames(s.login.Charset, s.shared.MariaDB), ignoreSpace)
+	s.vars.Reset(variables.HandshakeNames(s.login.Charset, s.shared.MariaDB), ignoreSpace)
 	s.lastInsertID, s.rowCount, s.foundRows, s.warnings = 0, -1, 0, nil
 }
 
@@ -312,7 +310,7 @@ func (s *Session) nextCommand() (payload, raw []byte, err error) {
 		return payload, raw, err
 	}
 	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
-	if s.resp.Err(reply.ToMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
+	if s.resp.Err(ToMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
 		_ = s.resp.Conn.Flush() // the client may have disconnected
 	}
 	return nil, nil, errQuit
@@ -450,7 +448,7 @@ func (s *Session) flushErr(err error) error {
 // sendErr queues an ERR packet and stores it for SHOW WARNINGS. Later statements in the same command do not run.
 func (s *Session) sendErr(err error) error {
 	s.failed = true
-	my := s.withKillReason(reply.ToMySQLError(err))
+	my := s.withKillReason(ToMySQLError(err))
 	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message})
 	s.rowCount = -1
 	s.shared.Errors.Inc()
@@ -462,7 +460,7 @@ func (s *Session) withKillReason(my *wire.MySQLError) *wire.MySQLError {
 	const interrupted = 1317
 	if my.Errno == interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
-			return reply.ToMySQLError(reason)
+			return ToMySQLError(reason)
 		}
 	}
 	return my

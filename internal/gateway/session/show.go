@@ -1,21 +1,20 @@
 package session
 
 import (
-	"github.com/pelorusdb/pelorus/internal/gateway/answer"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
-func (s *Session) show(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
-	if answer.ShowKind(st) == "VARIABLES" {
+func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
+	if ShowKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
 	}
-	return s.sendTextResult(more, answer.LocalShow(st, &answer.ShowContext{
+	return s.sendTextResult(more, LocalShow(st, &ShowContext{
 		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: func() []clients.Info {
@@ -38,14 +37,14 @@ func (s *Session) show(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, mo
 }
 
 // showVariables returns one server's variables, overriding those that the gateway defines.
-func (s *Session) showVariables(snap *target.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
+func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
 	p, err := plan.Build(sql, slots, st, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
-	sink := &answer.ShowVariablesSink{Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket}
+	sink := &ShowVariablesSink{Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}

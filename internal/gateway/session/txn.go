@@ -6,14 +6,14 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // runInTxn forwards a statement on the transaction's connection to the shard.
-func (s *Session) runInTxn(sh *target.Shard, p *plan.Plan, body, raw []byte) error {
+func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
 	if err := s.back.CheckShardAllowed(sh, p.Writes()); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}

@@ -7,27 +7,26 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // Value returns the SQL text of a value. Constants are returned unchanged, and a server evaluates other expressions.
-func (v *Variables) Value(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
-	if text, ok := settings.ConstantText(e, sql); ok {
+func (v *Variables) Value(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
+	if text, ok := ConstantText(e, sql); ok {
 		return text, nil
 	}
 	return v.Evaluate(snap, e, sql)
 }
 
 // userValue returns the literal to assign to a user variable. Text whose meaning depends on sql_mode is evaluated by a server immediately.
-func (v *Variables) userValue(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
+func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	switch x := e.(type) {
 	case *parse.ColumnRef:
 		return v.Evaluate(snap, e, sql)
@@ -40,7 +39,7 @@ func (v *Variables) userValue(snap *target.Snapshot, e parse.Expr, sql []byte) (
 }
 
 // Evaluate evaluates an expression on a server, with the session's variables substituted, and returns the result as a literal.
-func (v *Variables) Evaluate(snap *target.Snapshot, e parse.Expr, sql []byte) (string, error) {
+func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	text, locks, err := rewrite.Expr(e, sql, v.back.Mode, v.session.Values())
 	if err != nil {
 		return "", err
@@ -86,7 +85,7 @@ func (v *Variables) analyze(q string) (readsTables, dirtiesConn bool) {
 }
 
 // evaluateRows evaluates an expression that reads tables by planning and running it as a normal query.
-func (v *Variables) evaluateRows(snap *target.Snapshot, q string) (string, error) {
+func (v *Variables) evaluateRows(snap *discovery.Snapshot, q string) (string, error) {
 	var one singleValueSink
 	if err := v.session.Read(snap, []byte(q), &one); err != nil {
 		return "", err
@@ -98,7 +97,7 @@ func (v *Variables) evaluateRows(snap *target.Snapshot, q string) (string, error
 }
 
 // onNamedLockShard runs f, which executes q, on the shard that holds the named locks. If q acquires a lock, the connection stays reserved for the session.
-func (v *Variables) onNamedLockShard(snap *target.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error) error {
+func (v *Variables) onNamedLockShard(snap *discovery.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error) error {
 	lockShard, err := route.NamedLockShard(snap)
 	if err != nil {
 		return err

@@ -10,27 +10,26 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
 // Set runs a SET statement. It validates new settings by applying them to a server connection, and returns the server's error if they are rejected.
-func (v *Variables) Set(snap *target.Snapshot, st *parse.SetStmt, sql []byte) error {
+func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte) error {
 	switch st.Special {
 	case "":
 	case "NAMES", "CHARACTER SET":
 		next := v.system
 		if len(st.Args) > 0 {
-			if err := settings.CheckClientCharset(st.Args[0]); err != nil {
+			if err := CheckClientCharset(st.Args[0]); err != nil {
 				return err
 			}
 		}
-		next.SetNames(settings.NamesClause(st))
+		next.SetNames(NamesClause(st))
 		if err := v.applySettings(&next); err != nil {
 			return err
 		}
@@ -65,13 +64,13 @@ func (v *Variables) Set(snap *target.Snapshot, st *parse.SetStmt, sql []byte) er
 
 // pendingSet collects the effects of a SET statement, so that all values are evaluated before any takes effect.
 type pendingSet struct {
-	next    settings.SystemVars
+	next    SystemVars
 	changed bool // next was modified
 	after   []func() error
 }
 
 // addAssignment evaluates one assignment and adds it to ch.
-func (v *Variables) addAssignment(ch *pendingSet, snap *target.Snapshot, it *parse.SetItem, sql []byte) error {
+func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *parse.SetItem, sql []byte) error {
 	if !it.Var.System {
 		literal, err := v.userValue(snap, it.Value, sql)
 		if err != nil {
@@ -90,7 +89,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *target.Snapshot, it *par
 	}
 	switch name := strings.ToLower(it.Var.Name); name {
 	case "autocommit":
-		on, err := settings.ParseBool(name, value)
+		on, err := ParseBool(name, value)
 		if err != nil {
 			return err
 		}
@@ -114,7 +113,7 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *target.Snapshot, it *par
 		if strings.HasSuffix(value, "'") {
 			value = "'" + rewrite.Unquote(value, v.back.Mode) + "'" // an evaluated value may be a hex literal
 		}
-		if err := settings.CheckClientCharset(value); err != nil {
+		if err := CheckClientCharset(value); err != nil {
 			return err
 		}
 		ch.next.Set(name, value)
@@ -143,7 +142,7 @@ func parseWaitTimeout(value string, byDefault time.Duration) (time.Duration, err
 }
 
 // applySettings makes next the session's settings if a server accepts them.
-func (v *Variables) applySettings(next *settings.SystemVars) error {
+func (v *Variables) applySettings(next *SystemVars) error {
 	to := v.cfg.Settings.Intern(next)
 	if to == v.back.Settings {
 		v.system = *next
@@ -168,7 +167,7 @@ func (v *Variables) applySettings(next *settings.SystemVars) error {
 		return err
 	}
 	if modeChanged {
-		v.back.Mode = settings.ApplySQLMode(v.back.Mode, sqlMode)
+		v.back.Mode = ApplySQLMode(v.back.Mode, sqlMode)
 		if next.Value("sql_mode") != "" {
 			if !v.cfg.MariaDB {
 				sqlMode = portableSQLMode(sqlMode)

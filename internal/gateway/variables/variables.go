@@ -12,16 +12,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 )
 
 // Config is shared by all sessions of a gateway. It is immutable.
 type Config struct {
-	Settings    *settings.SettingsTable
+	Settings    *SettingsTable
 	MaxUser     int           // maximum user variables per session
 	IdleTimeout time.Duration // default wait_timeout; 0 means none
 	MariaDB     bool          // the servers' flavor
@@ -32,7 +31,7 @@ type Session interface {
 	// Values returns the session state that expressions can refer to.
 	Values() *rewrite.Values
 	// Read runs a query with the user's permissions and sends its rows to sink.
-	Read(snap *target.Snapshot, sql []byte, sink exec.Sink) error
+	Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error
 	// SetLastInsertID sets the value of LAST_INSERT_ID().
 	SetLastInsertID(n uint64)
 }
@@ -43,7 +42,7 @@ type Variables struct {
 	session Session
 	back    *backend.Backend
 	client  *clients.Client
-	system  settings.SystemVars
+	system  SystemVars
 	user    map[string]string // lower-case name to SQL literal
 	bytes   budget.Retained   // memory used by user variables
 }
@@ -63,7 +62,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	}
 	v.user = nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
-	v.system = settings.SystemVars{}
+	v.system = SystemVars{}
 	v.system.SetNames(names)
 	if ignoreSpace {
 		v.system.Set("sql_mode", "concat(@@sql_mode,',IGNORE_SPACE')")

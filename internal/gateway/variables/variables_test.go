@@ -8,11 +8,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/settings"
-	"github.com/pelorusdb/pelorus/internal/gateway/target"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -21,7 +20,7 @@ import (
 type fakeSession struct{ lastID uint64 }
 
 func (s *fakeSession) Values() *rewrite.Values { return &rewrite.Values{} }
-func (s *fakeSession) Read(*target.Snapshot, []byte, exec.Sink) error {
+func (s *fakeSession) Read(*discovery.Snapshot, []byte, exec.Sink) error {
 	return errcode.New(errcode.NotReady, "no server")
 }
 func (s *fakeSession) SetLastInsertID(n uint64) { s.lastID = n }
@@ -33,7 +32,7 @@ func newTestVariables(t *testing.T) (*Variables, *fakeSession) {
 	t.Helper()
 	s := &fakeSession{}
 	back := backend.New(t.Context(), &backend.Config{}, 1, &route.Scope{})
-	v := New(&Config{Settings: settings.NewSettingsTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back, clients.New().Add(1, s))
+	v := New(&Config{Settings: NewSettingsTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back, clients.New().Add(1, s))
 	back.Reset()
 	v.Reset("", false)
 	return v, s

@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
-	"github.com/pelorusdb/pelorus/internal/move/apply"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // fixture holds two servers of the same flavor.
@@ -386,10 +386,10 @@ func TestBatches(t *testing.T) {
 }
 
 // writer returns an applier for the target, which handles the conditional writes of a batch.
-func (w *fixture) writer() *apply.Writer {
+func (w *fixture) writer() *applier.Writer {
 	w.t.Helper()
 	w.run(w.target, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", move.CreateStreamSQL("s", 0, "", ""))
-	writer, _, _, err := apply.Acquire(w.t.Context(), w.target, "s", 1)
+	writer, _, _, err := applier.Acquire(w.t.Context(), w.target, "s", 1)
 	if err != nil {
 		w.t.Fatal(err)
 	}

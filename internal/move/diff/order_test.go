@@ -9,7 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // orders lists keys whose leading columns have few distinct values, with the values of the nth row.

@@ -11,7 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestRealFiles checks that the metadata read from real binlog files matches what the servers report.

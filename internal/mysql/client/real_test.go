@@ -13,7 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestRealServers exercises all client features against MySQL and MariaDB.

@@ -14,7 +14,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -46,7 +46,7 @@ const (
 // Deps holds the dependencies of the workflows.
 type Deps struct {
 	Topo   *topo.Topo
-	Agents survey.Agents
+	Agents discovery.Agents
 	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
 	// EvidenceTimeout is how long the install step waits for confirmation from the other tablets. The default is two minutes.

@@ -18,10 +18,10 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/internal/orch/ledger"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -88,7 +88,7 @@ func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.Reco
 	if edit != nil {
 		edit(spec)
 	}
-	return run.Request{ID: "shop.x", Kind: string(kind), Spec: spec, Claims: ledger.RecoveryClaims(kind, "shop", "0", c), By: "test"}
+	return run.Request{ID: "shop.x", Kind: string(kind), Spec: spec, Claims: policy.RecoveryClaims(kind, "shop", "0", c), By: "test"}
 }
 
 // TestKilledAnywhere injects control node crashes, step failures and cancellations at each failpoint. The tablet must end up either cloned or unchanged.
@@ -261,7 +261,7 @@ func TestLastAckerStaysInService(t *testing.T) {
 
 // spyAgents calls onDial before it returns a client for a tablet.
 type spyAgents struct {
-	survey.Agents
+	discovery.Agents
 	onDial func(alias string)
 }
 
@@ -337,7 +337,7 @@ func (c editingClient) GetFullStatus(ctx context.Context, req *connect.Request[t
 
 // editingAgents returns an editingClient for tablet c.
 type editingAgents struct {
-	survey.Agents
+	discovery.Agents
 	edit func(*tabletv1.FullStatus)
 }
 

@@ -13,9 +13,9 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -42,7 +42,7 @@ type attempt struct {
 	kind
 	work  *run.Work
 	spec  *orchv1.RecoverySpec
-	shard *survey.Shard
+	shard *discovery.Shard
 }
 
 // do adapts fn to a step function that is skipped if the workflow is no longer needed.
@@ -85,7 +85,7 @@ func (a *attempt) installStarted() bool {
 
 // refresh rereads the shard. It fails permanently if the tablet has become primary. Other reparents are tolerated, because a clone may take hours.
 func (a *attempt) refresh(ctx context.Context) error {
-	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (a *attempt) takeOutOfService(ctx context.Context) error {
 	defer lock.Unlock()
 	ctx, done := lock.Context(ctx)
 	defer done()
-	now, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	now, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return err
 	}
@@ -324,7 +324,7 @@ func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneSta
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		pollCtx, cancel := context.WithTimeout(ctx, survey.StatusTimeout)
+		pollCtx, cancel := context.WithTimeout(ctx, discovery.StatusTimeout)
 		resp, last := agent.GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		cancel()
 		if last == nil {
@@ -345,7 +345,7 @@ func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneSta
 
 // abandon cancels and removes the clone. An unreachable agent cleans up when the next clone starts.
 func abandon(ctx context.Context, a *attempt) error {
-	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
@@ -357,7 +357,7 @@ func abandon(ctx context.Context, a *attempt) error {
 	}
 	id := a.work.ID()
 	err = a.work.Act(ctx, a.alias(), "cancel and remove the clone", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, survey.StatusTimeout)
+		ctx, cancel := context.WithTimeout(ctx, discovery.StatusTimeout)
 		defer cancel()
 		_, err := shard.Agent(a.alias()).AbandonClone(ctx, connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: &id}))
 		return err
@@ -432,7 +432,7 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 	if unneeded, _ := w.Facts().Flag(factUnneeded); unneeded {
 		return fact.True
 	}
-	shard, err := survey.Refresher{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return fact.Unknown
 	}
@@ -440,7 +440,7 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 		return fact.False
 	}
 	a.shard = shard
-	shard.PollConcurrently(ctx, survey.StatusTimeout)
+	shard.PollConcurrently(ctx, discovery.StatusTimeout)
 	if a.status() == nil {
 		return fact.Unknown
 	}
@@ -455,7 +455,7 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 
 // join waits until the cloned tablet replicates from the current primary. If the tablet definitely cannot, this workflow cannot fix that, so it ends and allows another clone to start.
 func join(ctx context.Context, a *attempt) error {
-	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
@@ -495,7 +495,7 @@ func join(ctx context.Context, a *attempt) error {
 
 // stuckReason returns why the cloned tablet will never replicate from the primary. It returns "" if it still might or if that is unknown.
 func (a *attempt) stuckReason(ctx context.Context) string {
-	shard, err := survey.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
 	if err != nil {
 		return ""
 	}

@@ -12,8 +12,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
@@ -28,7 +28,7 @@ type attempt struct {
 	code analysis.Code
 	// tablet is the alias of the tablet being repaired. shard is the most recently read state.
 	tablet string
-	shard  *survey.Shard
+	shard  *discovery.Shard
 	// remotelyFenced is true if the server was made read-only by something other than its own agent.
 	remotelyFenced bool
 }
@@ -45,7 +45,7 @@ func (k kind) newAttempt(w *run.Work) (*attempt, error) {
 // refresh rereads the shard and returns the finding being repaired, or nil if it has cleared. It fails permanently if the term has changed since the repair was planned.
 func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	readAt := time.Now()
-	shard, err := survey.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
 	if err != nil {
 		return nil, err
 	}

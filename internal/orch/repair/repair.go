@@ -15,7 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -38,7 +38,7 @@ const (
 // Deps holds the dependencies of the repairs.
 type Deps struct {
 	Topo   *topo.Topo
-	Agents survey.Agents
+	Agents discovery.Agents
 	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
 	// Fence makes a tablet's server read-only over SQL and reports whether it was writable. It is used when the agent does not respond, and is nil if this node has no suitable account.

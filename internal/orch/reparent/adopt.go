@@ -7,7 +7,7 @@ import (
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -23,7 +23,7 @@ const (
 // Adopter rolls back reparents that control nodes of release 0.1 left unfinished. Those nodes keep no journal, but write a marker to the topology before they change a shard's servers.
 type Adopter struct {
 	Topo   *topo.Topo
-	Agents survey.Agents
+	Agents discovery.Agents
 	// Owner identifies this node as the lock holder.
 	Owner string
 	Log   *slog.Logger
@@ -77,7 +77,7 @@ func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
 	if mark == nil {
 		return err // it finished before the lock was acquired
 	}
-	state, err := survey.Refresher{Topo: a.Topo, Agents: a.Agents}.Records(work, keyspace, shard)
+	state, err := discovery.Refresher{Topo: a.Topo, Agents: a.Agents}.Records(work, keyspace, shard)
 	switch {
 	case errors.Is(err, topo.ErrNotFound): // the shard was deleted
 	case err != nil:

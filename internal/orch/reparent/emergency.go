@@ -10,8 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -157,7 +157,7 @@ func recordUnresponsive(w *run.Work, err error, replicas ...string) error {
 }
 
 // apply waits for the candidate to apply its relay log before the shard record names it. Gateways then send it reads that must be current, and MariaDB loses its unapplied relay log on restart. After applyTimeout the reparent proceeds anyway, provided that the candidate still has all transactions.
-func (j *job) apply(ctx context.Context, w *run.Work, shard *survey.Shard, next string) error {
+func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, next string) error {
 	position, known := w.Facts().Text(factReceived)
 	if _, registered := shard.Tablets[next]; !registered || !known {
 		return nil // forced, or the record swap will reject it
@@ -189,7 +189,7 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *survey.Shard, next 
 }
 
 // applierStopReason returns why a replica's applier has stopped permanently, or "" if it has not.
-func applierStopReason(ctx context.Context, shard *survey.Shard, alias string) string {
+func applierStopReason(ctx context.Context, shard *discovery.Shard, alias string) string {
 	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return ""
@@ -242,7 +242,7 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 }
 
 // fetch makes next replicate from the tablet from until it has everything that tablet received. It then stops the receiver of next again.
-func (j *job) fetch(ctx context.Context, shard *survey.Shard, next, from string) error {
+func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from string) error {
 	reported, err := shard.Agent(from).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)

@@ -18,10 +18,10 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
@@ -142,9 +142,9 @@ func TestPromotionPositionRecorded(t *testing.T) {
 	f := newFixture(t, false)
 	want := func(term uint64, alias string) {
 		t.Helper()
-		shard, err := survey.Refresher{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
+		shard, err := discovery.Refresher{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
 		must(t, err)
-		shard.Poll(t.Context(), survey.StatusTimeout)
+		shard.Poll(t.Context(), discovery.StatusTimeout)
 		has := shard.Tablets[alias].Executed()
 		if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term || got.GetPosition() != has.String() {
 			t.Errorf("promotion position = %v, want term %d and %s", got, term, has)

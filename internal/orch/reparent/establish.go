@@ -14,9 +14,9 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -196,7 +196,7 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 }
 
 // promotionWaitReason explains why the new primary is still read-only, if its applier is the cause. The error of a timed-out Promote call does not include that.
-func promotionWaitReason(ctx context.Context, shard *survey.Shard, alias string) string {
+func promotionWaitReason(ctx context.Context, shard *discovery.Shard, alias string) string {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
@@ -207,7 +207,7 @@ func promotionWaitReason(ctx context.Context, shard *survey.Shard, alias string)
 }
 
 // shardAfterSwap returns the shard's records after the swap. It reuses those cached by the swap if they are recent.
-func (j *job) shardAfterSwap(ctx context.Context) (*survey.Shard, error) {
+func (j *job) shardAfterSwap(ctx context.Context) (*discovery.Shard, error) {
 	if last := j.swapCache.Swap(nil); last != nil && time.Since(last.at) < swapCacheTTL {
 		return &last.shard, nil
 	}
@@ -215,7 +215,7 @@ func (j *job) shardAfterSwap(ctx context.Context) (*survey.Shard, error) {
 }
 
 // replicasToRepoint returns the sorted aliases of the tablets to point at the new primary.
-func (j *job) replicasToRepoint(w *run.Work, shard *survey.Shard, next string) []string {
+func (j *job) replicasToRepoint(w *run.Work, shard *discovery.Shard, next string) []string {
 	only, limited := w.Facts().Texts(factReplicas)
 	var out []string
 	for alias := range shard.Tablets {
@@ -228,7 +228,7 @@ func (j *job) replicasToRepoint(w *run.Work, shard *survey.Shard, next string) [
 }
 
 // promote promotes the new primary and waits until it accepts writes. Its agent may first have to resolve cross-shard transactions.
-func (j *job) promote(ctx context.Context, w *run.Work, shard *survey.Shard, next string) error {
+func (j *job) promote(ctx context.Context, w *run.Work, shard *discovery.Shard, next string) error {
 	term := j.newTerm(w)
 	semiSync := durability.SemiSync(shard.Keyspace, records(shard), next)
 	return w.Act(ctx, next, fmt.Sprintf("promote in term %d, semi-sync %v", term, semiSync), func(ctx context.Context) error {
@@ -254,7 +254,7 @@ func (j *job) promote(ctx context.Context, w *run.Work, shard *survey.Shard, nex
 	})
 }
 
-func records(shard *survey.Shard) map[string]*topov1.Tablet {
+func records(shard *discovery.Shard) map[string]*topov1.Tablet {
 	out := make(map[string]*topov1.Tablet, len(shard.Tablets))
 	for alias, t := range shard.Tablets {
 		out[alias] = t.Record
@@ -263,7 +263,7 @@ func records(shard *survey.Shard) map[string]*topov1.Tablet {
 }
 
 // waitWritable waits until a primary reports that it is writable in the given term.
-func waitWritable(ctx context.Context, shard *survey.Shard, alias string, term uint64) error {
+func waitWritable(ctx context.Context, shard *discovery.Shard, alias string, term uint64) error {
 	resp, err := shard.Agent(alias).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return err
@@ -290,12 +290,12 @@ func waitWritable(ctx context.Context, shard *survey.Shard, alias string, term u
 }
 
 // repoint points a tablet at the new primary. Errors are ignored, because an unreachable agent applies the shard record when it returns.
-func (j *job) repoint(ctx context.Context, w *run.Work, shard *survey.Shard, alias, next string) {
+func (j *job) repoint(ctx context.Context, w *run.Work, shard *discovery.Shard, alias, next string) {
 	_ = j.setSource(ctx, w, shard, alias, next, j.newTerm(w))
 }
 
 // setSource makes a tablet replicate from another in the given term.
-func (j *job) setSource(ctx context.Context, w *run.Work, shard *survey.Shard, alias, sourceAlias string, term uint64) error {
+func (j *job) setSource(ctx context.Context, w *run.Work, shard *discovery.Shard, alias, sourceAlias string, term uint64) error {
 	acks := slices.Contains(durability.Ackers(shard.Keyspace, records(shard), sourceAlias), alias)
 	return w.Act(ctx, alias, "replicate from "+sourceAlias, func(ctx context.Context) error {
 		source, ok := shard.Tablets[sourceAlias]

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -40,7 +40,7 @@ func (j *job) chooseInitial(ctx context.Context, w *run.Work) error {
 	}
 	var plan recovery.Plan
 	for end := time.Now().Add(setupTimeout); ; {
-		shard.Poll(ctx, survey.StatusTimeout)
+		shard.Poll(ctx, discovery.StatusTimeout)
 		plan, err = recovery.PlanInitial(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
 		if !errcode.Has(err, errcode.EvidenceMissing) || time.Now().After(end) || !sleep(ctx, retryDelay) {
 			break

@@ -11,8 +11,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -71,7 +71,7 @@ func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
 	if err != nil {
 		return err
 	}
-	shard.Poll(ctx, survey.StatusTimeout)
+	shard.Poll(ctx, discovery.StatusTimeout)
 	if err := waitForPendingCommits(ctx, shard); err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
 }
 
 // waitForPendingCommits waits until the primary has committed the transactions that the replicas already reported, which would otherwise appear errant. On timeout it returns nil and leaves the error to recovery.PlanSwitchover.
-func waitForPendingCommits(ctx context.Context, shard *survey.Shard) error {
+func waitForPendingCommits(ctx context.Context, shard *discovery.Shard) error {
 	tick := time.NewTicker(pendingCommitTimeout / 100)
 	defer tick.Stop()
 	end := time.Now().Add(pendingCommitTimeout)
@@ -93,7 +93,7 @@ func waitForPendingCommits(ctx context.Context, shard *survey.Shard) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		shard.PollOne(ctx, survey.StatusTimeout, shard.Record.GetPrimary())
+		shard.PollOne(ctx, discovery.StatusTimeout, shard.Record.GetPrimary())
 	}
 	return ctx.Err()
 }
@@ -159,7 +159,7 @@ func (j *job) undoPreattach(ctx context.Context, w *run.Work) error {
 }
 
 // pointBack concurrently points replicas at the old primary. An agent that misses the call reverts by itself after a while.
-func (j *job) pointBack(ctx context.Context, w *run.Work, shard *survey.Shard, aliases []string) {
+func (j *job) pointBack(ctx context.Context, w *run.Work, shard *discovery.Shard, aliases []string) {
 	ctx, cancel := context.WithTimeout(ctx, pointBackTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -219,7 +219,7 @@ func loadIdleSessions(facts workflow.Facts) (*topov1.Switchover, error) {
 }
 
 // fenceByAgent asks the old primary's agent to fence its server. It returns the final position and the sessions that were idle.
-func (j *job) fenceByAgent(ctx context.Context, shard *survey.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
+func (j *job) fenceByAgent(ctx context.Context, shard *discovery.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
 	later := j.preattached && j.queue.hasWaiters() // repointing the old primary would slow down queued reparents
 	resp, err := shard.Agent(shard.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
 		Term: j.spec.Term, Drain: durationpb.New(drain), DeferReplication: &later,
@@ -234,7 +234,7 @@ func (j *job) fenceByAgent(ctx context.Context, shard *survey.Shard, drain time.
 }
 
 // waitForPosition waits until a replica has applied a position.
-func waitForPosition(ctx context.Context, shard *survey.Shard, alias, position string) error {
+func waitForPosition(ctx context.Context, shard *discovery.Shard, alias, position string) error {
 	left := DefaultTimeout
 	if end, ok := ctx.Deadline(); ok {
 		left = time.Until(end)

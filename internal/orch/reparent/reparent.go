@@ -15,8 +15,8 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -46,7 +46,7 @@ const (
 // Deps holds the dependencies of the reparent workflows.
 type Deps struct {
 	Topo   *topo.Topo
-	Agents survey.Agents
+	Agents discovery.Agents
 	// Fence makes a tablet's server read-only over SQL when no agent can, and reports whether it was writable. Unfence makes it writable again, unless it has restarted within the duration since. Both are nil if this node has no suitable account.
 	Fence   func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
 	Unfence func(ctx context.Context, t *topov1.Tablet, since time.Duration) error
@@ -146,16 +146,18 @@ type job struct {
 
 // cachedShard holds a shard's records and the time when they were read.
 type cachedShard struct {
-	shard survey.Shard
+	shard discovery.Shard
 	at    time.Time
 }
 
 func (j *job) path() string { return j.spec.GetKeyspace() + "/" + j.spec.GetShard() }
 
-func (j *job) refresher() survey.Refresher { return survey.Refresher{Topo: j.Topo, Agents: j.Agents} }
+func (j *job) refresher() discovery.Refresher {
+	return discovery.Refresher{Topo: j.Topo, Agents: j.Agents}
+}
 
 // records reads the shard's records. It fails permanently if the term has changed since the reparent was requested.
-func (j *job) records(ctx context.Context) (*survey.Shard, error) {
+func (j *job) records(ctx context.Context) (*discovery.Shard, error) {
 	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, run.Permanent(err)
@@ -209,7 +211,7 @@ func successor(w *run.Work) (string, error) {
 }
 
 // successorAndShard returns the selected candidate and the shard's current records.
-func (j *job) successorAndShard(ctx context.Context, w *run.Work) (next string, shard *survey.Shard, err error) {
+func (j *job) successorAndShard(ctx context.Context, w *run.Work) (next string, shard *discovery.Shard, err error) {
 	if next, err = successor(w); err != nil {
 		return "", nil, err
 	}

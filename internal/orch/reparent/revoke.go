@@ -17,12 +17,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
-	"github.com/pelorusdb/pelorus/internal/orch/survey"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -36,7 +36,7 @@ const (
 	// stopReceiverTimeout limits stopping a receiver. That takes up to 6 s if the receiver is logging in to an unresponsive source. The rest is margin.
 	stopReceiverTimeout = 9 * time.Second
 	// forcedRevokeTimeout replaces revokeTimeout in a forced reparent.
-	forcedRevokeTimeout = 2 * reign.LeaseTTL
+	forcedRevokeTimeout = 2 * leadership.LeaseTTL
 	// statusTimeout limits a status request to an agent.
 	statusTimeout = 700 * time.Millisecond
 	// gracefulTimeout limits the graceful demotion of a live primary, and the wait for its replicas to catch up.
@@ -57,7 +57,7 @@ const (
 type revocation struct {
 	*job
 	w     *run.Work
-	shard *survey.Shard
+	shard *discovery.Shard
 	old   string
 	// primary is the old primary's record, or nil if it is no longer registered. async is true if its commits need no semi-sync ACK.
 	primary *topov1.Tablet
@@ -77,14 +77,14 @@ type revocation struct {
 	fenceAttempted bool
 }
 
-func newRevocation(j *job, w *run.Work, shard *survey.Shard) *revocation {
+func newRevocation(j *job, w *run.Work, shard *discovery.Shard) *revocation {
 	r := &revocation{
 		job: j, w: w, shard: shard, old: shard.Record.GetPrimary(), updates: make(chan func()),
 		primary: shard.Tablets[shard.Record.GetPrimary()].Record, async: !durability.SemiSync(shard.Keyspace, records(shard), shard.Record.GetPrimary()),
 		ev: recovery.Evidence{Stopped: make(map[string]recovery.ReportedPosition, len(shard.Tablets))},
 	}
 	all := slices.Sorted(maps.Keys(shard.Tablets))
-	r.termEnd.Termination = reign.Termination{Primary: r.old, Tablets: all, Revocations: make(map[string]reign.Revocation, len(all))}
+	r.termEnd.Termination = leadership.Termination{Primary: r.old, Tablets: all, Revocations: make(map[string]leadership.Revocation, len(all))}
 	r.replicas = slices.DeleteFunc(slices.Clone(all), func(alias string) bool { return alias == r.old })
 	return r
 }
@@ -254,7 +254,7 @@ func (r *revocation) fenceAgentless(ctx context.Context) {
 func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *string) {
 	var got recovery.ReportedPosition
 	// Assume the longest possible lease grant. Older agents issue none, but the primary keeps its leadership for the same time after it last saw them replicating.
-	grantLeft := reign.GrantTTL
+	grantLeft := leadership.GrantTTL
 	err := r.w.Act(ctx, alias, stopDetail, func(ctx context.Context) error {
 		if demoted != nil {
 			waitCtx, cancel := context.WithTimeout(ctx, gracefulTimeout)
@@ -276,7 +276,7 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	if err != nil {
 		got.Err = err.Error()
 	}
-	revoked := reign.Revocation{At: time.Now(), GrantRemaining: &grantLeft}
+	revoked := leadership.Revocation{At: time.Now(), GrantRemaining: &grantLeft}
 	known := r.shard.Tablets[alias]
 	if err == nil && known.Status.GetServer().GetVersion() == "" { // it missed the first poll, and selection needs its version
 		pollCtx, cancel := context.WithTimeout(ctx, statusTimeout)

@@ -12,7 +12,7 @@ import (
 
 	"gopkg.in/yaml.v3"
 
-	"github.com/pelorusdb/pelorus/internal/durable"
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
 )
 
 // maxFileSize limits the file size. Four logins need a few hundred bytes.
@@ -104,7 +104,7 @@ func (c Credentials) Save(path string) error {
 	if err != nil {
 		return fmt.Errorf("encode the credentials: %w", err)
 	}
-	if err := durable.Write(path, b, 0o600); err != nil {
+	if err := atomicfile.Write(path, b, 0o600); err != nil {
 		return fmt.Errorf("save the credentials: %w", err)
 	}
 	return nil

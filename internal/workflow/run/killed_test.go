@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // childEndpoint is the environment variable that makes the test binary act as a control node. The node starts a workflow and hangs in its second step.

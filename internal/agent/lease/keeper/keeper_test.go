@@ -17,8 +17,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
 )
 
 // hangingStore is a topology store that can be made unresponsive.
@@ -57,7 +57,7 @@ func TestKeeper(t *testing.T) {
 		var lastGrant atomic.Int64
 		fenced := make(chan time.Duration, 1)
 		k := New(Config{
-			Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: reign.LeaseTTL, Topo: tp,
+			Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: leadership.LeaseTTL, Topo: tp,
 			Now:     func() lease.Instant { return lease.Instant(time.Since(base)) },
 			Changed: func() {}, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 			Fence: func(context.Context, uint64, string) { fenced <- time.Since(base) },
@@ -66,7 +66,7 @@ func TestKeeper(t *testing.T) {
 					return nil, false, errors.New("peer unreachable")
 				}
 				lastGrant.Store(int64(time.Since(base)))
-				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
+				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false, nil
 			},
 		})
 		done := make(chan struct{})
@@ -87,7 +87,7 @@ func TestKeeper(t *testing.T) {
 
 		confirms.Store(false)
 		at := <-fenced
-		if left := time.Duration(lastGrant.Load()) + reign.GrantTTL - at; left <= 0 || left > reign.GrantTTL/2 {
+		if left := time.Duration(lastGrant.Load()) + leadership.GrantTTL - at; left <= 0 || left > leadership.GrantTTL/2 {
 			t.Errorf("fenced %v before the last grant expired", left)
 		}
 		if k.Holds(1) || !k.Lapsed(1) || k.Lapsed(2) {

@@ -23,8 +23,8 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
-	"github.com/pelorusdb/pelorus/internal/topo/reign"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // memberVariable makes the test binary run as an etcd member. Its value holds the name, data directory, client URL, peer URL and initial cluster.
@@ -180,10 +180,10 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 
 	k := New(Config{
 		// On a busy machine this test may pause for longer than the default lease TTL.
-		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * reign.LeaseTTL, Topo: tp, Changed: func() {}, Log: log,
+		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * leadership.LeaseTTL, Topo: tp, Changed: func() {}, Log: log,
 		Fence: func(_ context.Context, _ uint64, why string) { t.Errorf("fenced: %s", why) },
 		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
-			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(reign.GrantTTL)}, false, nil
+			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false, nil
 		},
 	})
 	done := make(chan struct{})

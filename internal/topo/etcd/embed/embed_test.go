@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 	"github.com/pelorusdb/pelorus/internal/topo/topotest"
-	"github.com/pelorusdb/pelorus/test/servers"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))

@@ -1,0 +1,95 @@
+package bootstrap
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+)
+
+// AccountLock locks and unlocks the application account on a server. The primary of a non-serving shard accepts only Pelorus streams, so that a gateway with stale routing cannot write to it. The lock is not written to the binlog, because a promoted replica manages its own.
+type AccountLock struct {
+	db   *dba.DB
+	user string
+
+	mu     sync.Mutex
+	known  bool
+	locked bool
+}
+
+// NewAccountLock returns an AccountLock for the given application user.
+func NewAccountLock(db *dba.DB, user string) *AccountLock { return &AccountLock{db: db, user: user} }
+
+// Invalidate discards the cached lock state. Call it when the server or its data may have been replaced.
+func (l *AccountLock) Invalidate() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.known = false
+}
+
+// Locked reports whether the account is locked and whether that state is known.
+func (l *AccountLock) Locked() (locked, known bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.locked, l.known
+}
+
+// Set locks or unlocks the account and reports whether its state changed. Locking also kills the account's sessions.
+func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
+	current, known := l.Locked()
+	if known && current == locked {
+		return false, nil
+	}
+	account := flavor.Account{User: l.user}
+	r, err := l.db.Query(ctx, fl.AccountLocked(account))
+	if err != nil {
+		return false, fmt.Errorf("check whether account %s is locked: %w", l.user, err)
+	}
+	// An earlier attempt may have locked the account without killing its sessions.
+	if changed = (r.Text(0, 0) == "1") != locked; changed || locked {
+		if err := l.apply(ctx, fl, account, locked); err != nil {
+			return false, err
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.known, l.locked = true, locked
+	return changed, nil
+}
+
+func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, account flavor.Account, locked bool) error {
+	return l.db.Session(ctx, func(c *dba.Conn) error {
+		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error { return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, locked)) })
+		if err != nil {
+			return fmt.Errorf("update account %s (locked=%v): %w", l.user, locked, err)
+		}
+		if !locked {
+			return nil
+		}
+		sessions, err := c.Query(ctx, fl.SessionsQuery([]string{l.user}), maxSessions)
+		if err != nil {
+			return fmt.Errorf("list sessions of %s: %w", l.user, err)
+		}
+		for i := range sessions.Rows {
+			id, err := strconv.ParseUint(sessions.Text(i, 0), 10, 64)
+			if err != nil {
+				return fmt.Errorf("parse session ID: %w", err)
+			}
+			if err := c.Exec(ctx, fl.Kill(id)); err != nil && dba.Errno(err) != errNoSuchThread {
+				return fmt.Errorf("kill a session of %s: %w", l.user, err)
+			}
+		}
+		return nil
+	})
+}
+
+const (
+	// maxSessions bounds a list of sessions.
+	maxSessions = 100_000
+	// errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
+	errNoSuchThread = 1094
+)

@@ -1,0 +1,489 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/agent/statefile"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// startTimeout bounds one server start. Crash recovery of a large server takes minutes.
+	startTimeout = 15 * time.Minute
+	// convergeTimeout bounds one attempt to give the server its role.
+	convergeTimeout = 30 * time.Second
+	// stopTimeout bounds a clean shutdown, which may flush gigabytes of dirty pages, before the server is killed. A primary gets the shorter primaryStopTimeout because it is not replaced until it has exited.
+	stopTimeout, primaryStopTimeout, fastStopTimeout = 5 * time.Minute, 30 * time.Second, 10 * time.Second
+)
+
+// reconcileLoop reconciles the server with its desired state on every change and every ReconcileInterval, until ctx is done.
+func (a *Agent) reconcileLoop(ctx context.Context) {
+	var r mysqld.RestartBackoff
+	ticker := time.NewTicker(a.cfg.ReconcileInterval)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		a.recordReconcileResult(ctx, a.reconcileOnce(ctx, &r))
+		select {
+		case <-ctx.Done():
+		case <-a.wake:
+		case <-ticker.C:
+		}
+	}
+}
+
+// recordReconcileResult stores the latest error for the status and logs it when it changes.
+func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	a.mu.Lock()
+	changed := a.lastError != text
+	a.lastError, a.ready = text, a.ready && err == nil
+	a.mu.Unlock()
+	if changed && ctx.Err() == nil {
+		if err != nil {
+			a.log.Warn("server is not in its desired state", "error", err)
+		} else {
+			a.log.Info("server is in its desired state")
+		}
+	}
+}
+
+func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) error {
+	end, err := a.lockOperation(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	a.resumeAfterAbandonedReparent(ctx)
+	a.mu.Lock()
+	state := a.stateFile.State()
+	d := ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, state).WithTempSource(a.tempSource, time.Now())
+	stopped, primaryID := state.Stopped || a.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
+	a.primary = d.Primary
+	a.mu.Unlock()
+	if stopped {
+		if a.serverDown() { // clients may be connected until it exits
+			a.lease.Resign()
+		}
+		a.setReady(false)
+		return a.stateFile.TryRecordTerm(d.Term, primaryID)
+	}
+	if d.Role == RoleFenced && a.demoting.Load() > 0 {
+		return nil
+	}
+	if d.Primary != a.cfg.Alias && d.Role != RoleUnknown {
+		a.lease.Resign()
+	}
+	persisted := make(chan error, 1) // persist concurrently so the disk does not delay the role change
+	go func() { persisted <- a.stateFile.TryRecordTerm(d.Term, primaryID) }()
+	err = a.applyDesiredState(ctx, d, r)
+	if err = errors.Join(err, <-persisted); err == nil {
+		a.mu.Lock()
+		a.reconciled = d
+		a.mu.Unlock()
+	}
+	return err
+}
+
+// applyDesiredState starts and bootstraps the server if necessary, and applies its role.
+func (a *Agent) applyDesiredState(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+	if err := a.advanceClone(ctx, d); err != nil {
+		return err
+	}
+	if err := a.ensureServer(ctx, d, r); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
+	defer cancel()
+	if err := a.ensureSetup(ctx); err != nil {
+		return err
+	}
+	if err := a.converge(ctx, d); err != nil || a.srv == nil || a.srv.Initialized() {
+		return err
+	}
+	return fmt.Errorf("data directory %s was deleted and the server will not survive a restart; reparent if it is the primary, then run \"pelorus tablet clone %s\"",
+		a.srv.DataDir(), a.cfg.Alias)
+}
+
+// ensureServer starts the server if it is not running. The role must be known first, because it determines how MariaDB performs crash recovery and whether a missing data directory may be initialized.
+func (a *Agent) ensureServer(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+	if a.srv == nil {
+		return nil
+	}
+	// If the process exists but does not respond yet, the first query reports that.
+	if running, err := r.Running(a.srv); running {
+		if err == nil && a.srv.ShuttingDown() { // a start was requested during the shutdown
+			err = errors.New("the server is still shutting down; it will be restarted after it exits")
+		}
+		return err
+	}
+	if d.Role == RoleUnknown {
+		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)
+	}
+	if !r.Due(time.Now(), d.Role == RolePrimary && d.SemiSync) {
+		err := fmt.Errorf("the server is down; the next start attempt is at %s", r.Next().Format(time.TimeOnly))
+		if why := r.LastError(); why != "" {
+			err = fmt.Errorf("%w; the last start failed: %s", err, why)
+		}
+		return err
+	}
+	return a.startServer(ctx, d, r)
+}
+
+func (a *Agent) startServer(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	begin := time.Now()
+	r.RecordAttempt(begin)
+	role := mysqld.RoleReplica
+	if d.Role == RolePrimary || (d.Role == RoleFenced && d.Primary == a.cfg.Alias) {
+		role = mysqld.RolePrimary
+	}
+	upgraded, err := a.srv.RefreshBinary(ctx)
+	if err == nil {
+		err = a.initDataDir(ctx, d, role)
+	}
+	if err != nil {
+		r.RecordResult(err)
+		return err
+	}
+	if upgraded {
+		a.publishServerVersion(ctx)
+	}
+	// The agent may have started after the binary was upgraded, while the old server was still running.
+	if rp, err := a.currentRepl(); err == nil && rp.Flavor().Version() != a.srv.Binary().Flavor.Version() {
+		a.resetServerCache()
+	}
+	if role == mysqld.RoleReplica {
+		if err := a.rejoin.PreserveBinlogs(); err != nil {
+			r.RecordResult(err)
+			return err
+		}
+	}
+	a.hostMonitor.SetStarting(true)
+	started, err := a.srv.Start(ctx, mysqld.StartOptions{Role: role})
+	a.hostMonitor.SetStarting(false)
+	r.RecordResult(err)
+	if err != nil {
+		return a.rejoin.StartFailed(err)
+	}
+	a.db.Reset()
+	a.accountLock.Invalidate()
+	if started {
+		a.log.Info("server_started", "took", time.Since(begin).Round(time.Millisecond), "version", a.srv.Binary().Version)
+	}
+	return nil
+}
+
+// publishServerVersion updates the server version in the tablet record after the binary has changed since registration.
+func (a *Agent) publishServerVersion(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	defer cancel()
+	version := a.srv.Binary().Version
+	err := a.topo.UpdateTablet(ctx, a.cfg.Alias, func(rec *topov1.Tablet) error { rec.ServerVersion = &version; return nil })
+	if err != nil {
+		a.log.Warn("failed to update the server version in the tablet record after an upgrade", "error", err, "next", "the record is updated when the agent restarts")
+	}
+}
+
+// initDataDir creates the data directory if it is missing. The server must be bootstrapped afterward. It fails for a primary, because an empty server must not serve in place of the one that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is persisted first.
+func (a *Agent) initDataDir(ctx context.Context, d DesiredState, role mysqld.Role) error {
+	if a.srv.Initialized() {
+		return nil
+	}
+	if role == mysqld.RolePrimary {
+		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with \"pelorus reparent emergency\"", a.srv.DataDir())
+	}
+	if isNew := a.isNewTablet(ctx); d.Primary != "" && !isNew {
+		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile), a.stateFile.Update(func(s *statefile.State) { s.DataLost = true })); err != nil {
+			return err
+		}
+	}
+	a.resetServerCache()
+	return a.srv.Initialize(ctx)
+}
+
+// isNewTablet reports whether the tablet had neither a record nor data when this agent started. It returns true at most once.
+func (a *Agent) isNewTablet(ctx context.Context) bool {
+	select {
+	case is := <-a.newTablet:
+		return is
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// ensureSetup detects the server's flavor and updates the accounts and the sidecar database. It does so on the first call and when the keyspace's database name changes. Other calls only verify that the setup is intact.
+func (a *Agent) ensureSetup(ctx context.Context) error {
+	database := a.database()
+	a.mu.Lock()
+	known, granted := a.repl, a.grantedDB
+	a.mu.Unlock()
+	if known != nil && granted == database {
+		if time.Since(a.setupCheckedAt) < a.cfg.ReconcileInterval/2 { // checked recently; do not delay a role change
+			return nil
+		}
+		err := a.restoreSetup(ctx, known, database)
+		if err == nil {
+			a.setupCheckedAt = time.Now()
+		}
+		if dba.Errno(err) == bootstrap.ErrAccessDenied { // the account was changed or the data was replaced
+			a.resetServerCache()
+		}
+		return err
+	}
+	fl, missing, err := a.provisioner.Prepare(ctx, database)
+	if missing != "" {
+		a.log.Info("server_setup", "reason", missing)
+	}
+	if err != nil {
+		return err
+	}
+	if err := a.rejoin.Started(ctx, fl); err != nil {
+		return err
+	}
+	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
+	if a.srv != nil {
+		rp.WithIdentity(a.srv)
+	}
+	a.mu.Lock()
+	a.repl, a.grantedDB = rp, database
+	a.mu.Unlock()
+	a.reader.SetFlavor(fl)
+	return nil
+}
+
+// converge applies the desired role. It does not touch a server that already has that role.
+func (a *Agent) converge(ctx context.Context, d DesiredState) error {
+	rp, err := a.currentRepl()
+	if err != nil {
+		return err
+	}
+	switch d.Role {
+	case RoleUnknown:
+		return fmt.Errorf("leaving the server's role unchanged: %s", d.Reason)
+	case RoleFenced:
+		if a.srv == nil && d.Primary == "" {
+			// An adopted server may be serving applications. Leave it as it is until the shard has a primary, and after the shard is deleted.
+			a.setFence("")
+			a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
+			a.setReady(false)
+			return nil
+		}
+		a.setFence(d.Reason)
+		a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
+		a.redo.Stop()
+		if err := rp.Fence(ctx); err != nil {
+			return err
+		}
+		a.setReady(false)
+		return nil
+	case RoleReplica:
+		return a.ensureReplica(ctx, rp, d)
+	case RolePrimary:
+		return a.ensurePrimary(ctx, rp, d)
+	}
+	return fmt.Errorf("unknown role %d", d.Role)
+}
+
+func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+	if rp.ReplicationDeferred(d.Term) {
+		return nil
+	}
+	if err := a.provisioner.CheckCanReplicate(ctx); err != nil {
+		return err
+	}
+	a.markReplica(d.Primary)
+	source := repl.Source{Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term), Temporary: d.TemporarySource}
+	changed, err := rp.ReplicateFrom(ctx, source)
+	if err = errors.Join(err, rp.UpdateRequiredPosition(ctx, source)); err != nil {
+		return err
+	}
+	if changed {
+		a.log.Info("replication_set", "source", d.Primary, "host", d.Host, "port", d.Port, "term", d.Term, "acks", d.Acks)
+	}
+	a.setReady(true)
+	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil { // replicas accept reads even in a non-serving shard
+		return err
+	}
+	return a.rejoin.OnReplica(ctx, rp)
+}
+
+// markReplica records that the server is fenced and has the type in its tablet record, or replica by default.
+func (a *Agent) markReplica(primary string) {
+	a.setFence("the shard's primary is " + primary)
+	typ := topov1.TabletType_TABLET_TYPE_REPLICA
+	if view, _ := a.shardView(); view != nil {
+		switch t := view.Tablets[a.cfg.Alias].GetType(); t {
+		case topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_UNSPECIFIED:
+		default:
+			typ = t
+		}
+	}
+	a.setOwnType(typ)
+	a.redo.Stop()
+}
+
+// ensurePrimary makes the server the writable primary of its term. It completes or repeats the promotion unless the server is already primary, as it is after an agent restart.
+func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+	open, err := rp.IsPrimary(ctx, d.Term)
+	if err != nil {
+		return err
+	}
+	if a.demoted(d.Term) { // demoted since the desired state was computed
+		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
+	}
+	a.lease.Campaign(d.Term, open)
+	if !open {
+		if err := rp.TryQuiesce(ctx); err != nil { // the lease is acquired concurrently
+			a.setFence(err.Error())
+			a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+			if errors.Is(err, repl.ErrTimeout) { // retry after the queued operations
+				a.triggerReconcile()
+			}
+			return err
+		}
+	}
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
+		return err
+	}
+	if !open {
+		a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
+		if _, err := a.promote(ctx, rp, d); err != nil {
+			return err
+		}
+		if err := a.enableWrites(ctx, rp, d); err != nil {
+			return err
+		}
+	} else if changed, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
+		return err
+	} else if changed {
+		a.log.Info("applications_admitted", "admitted", !d.LockAppAccount, "term", d.Term)
+	}
+	a.setFence("")
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	a.updateResolver(d)
+	a.setReady(true)
+	if !open {
+		a.triggerReconcile() // finish in the next pass so callers are not delayed
+		return nil
+	}
+	a.rejoin.OnPrimary(d.Term)
+	if err := rp.ResetSource(ctx); err != nil {
+		return err
+	}
+	changed, err := rp.AdjustSemiSync(ctx, d.SemiSync, d.DurabilityNone)
+	if changed {
+		a.log.Info("semi_sync_changed", "wanted", d.SemiSync, "term", d.Term)
+	}
+	if errors.Is(err, repl.ErrNoAckers) {
+		return nil // the fault is on the replicas, not on this server
+	}
+	return err
+}
+
+// promote makes the server a primary but leaves it fenced.
+func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d DesiredState) (position string, err error) {
+	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil { // on failure, transactions that were received again are saved too
+		a.log.Warn("cut_off_not_noted", "term", d.Term, "error", err)
+	}
+	return rp.Promote(ctx, repl.Promotion{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
+}
+
+// enableWrites takes over unfinished cross-shard transactions and then opens the server to application writes.
+func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
+		return err
+	}
+	if err := a.redo.BeforeOpen(ctx, a.db); err != nil {
+		return fmt.Errorf("recover cross-shard transactions before enabling writes: %w", err)
+	}
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
+		return err
+	}
+	// A Demote call may have arrived while the server was starting or recovery was taking row locks. That call is waiting for this operation to finish.
+	if a.demoted(d.Term) {
+		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
+	}
+	if _, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
+		return err
+	}
+	if err := rp.EnableWrites(ctx); err != nil {
+		return err
+	}
+	// The lease may have lapsed, and the server may have been fenced, while writes were being enabled.
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
+		return err
+	}
+	a.log.Info("primary_opened", "term", d.Term, "semi_sync", d.SemiSync)
+	return nil
+}
+
+// updateResolver starts the cross-shard transaction resolver. If the application account is locked there are no such transactions, so it stops the resolver instead.
+func (a *Agent) updateResolver(d DesiredState) {
+	if d.LockAppAccount {
+		a.redo.Stop()
+	} else {
+		a.redo.Start()
+	}
+}
+
+func (a *Agent) demoted(term uint64) bool {
+	return a.stateFile.State().Demoted(term)
+}
+
+func (a *Agent) setTempSource(source *TempSource) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.tempSource = source
+}
+
+// markDemoted records that the server is no longer primary. This also applies to a server that is down, because it restarts fenced.
+func (a *Agent) markDemoted(term uint64) {
+	a.setFence(fmt.Sprintf("the primary of term %d was demoted", term))
+	a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
+}
+
+// serverDown reports whether the server process is stopped or still starting. In both cases the server comes up fenced.
+func (a *Agent) serverDown() bool {
+	if a.srv == nil {
+		return false // the process of an adopted server is not tracked
+	}
+	_, err := a.srv.Find()
+	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting()
+}
+
+func (a *Agent) setReady(ready bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ready = ready
+}
+
+func (a *Agent) setFence(reason string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.fenceReason = reason
+}
+
+func (a *Agent) setOwnType(t topov1.TabletType) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ownType, a.roleKnown = t, true
+}
+
+// shardView returns the last view and the keyspace's record; both may be nil.
+func (a *Agent) shardView() (*topo.ShardView, *topov1.Keyspace) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.view, a.keyspace
+}

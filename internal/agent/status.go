@@ -1,0 +1,199 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/agent/health"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/api/presence"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/version"
+)
+
+// processPollInterval is how often watchServer checks for the server process while none is running.
+const processPollInterval = 250 * time.Millisecond
+
+// statusLoop polls and publishes the status until ctx is done. While the server is slow to respond, it publishes the agent's own fields, so missing updates always point to the agent.
+func (a *Agent) statusLoop(ctx context.Context) {
+	ticker := time.NewTicker(a.cfg.StatusInterval)
+	defer ticker.Stop()
+	publish := func(s *tabletv1.FullStatus) {
+		a.hub.Publish(s)
+		a.metrics.Update(s)
+	}
+	for ctx.Err() == nil {
+		begin := time.Now()
+		done := make(chan *tabletv1.FullStatus, 1)
+		go func() { done <- a.readStatus(ctx) }()
+		for waiting, died := true, false; waiting; {
+			select {
+			case s := <-done:
+				if !died { // a status read before the exit is stale
+					publish(s)
+				}
+				waiting = false
+			case <-a.died:
+				died = true
+				publish(a.agentStatus())
+			case <-ticker.C:
+				s := a.agentStatus()
+				s.Unknowns["server"] = fmt.Sprintf("the server has not responded for %v", time.Since(begin).Round(time.Millisecond))
+				publish(s)
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-a.died:
+			publish(a.agentStatus())
+		case <-ticker.C:
+		}
+	}
+}
+
+// watchServer signals each exit of the server process immediately, so that a failed primary is detected without delay. It runs until ctx is done.
+func (a *Agent) watchServer(ctx context.Context) {
+	for ctx.Err() == nil {
+		p, err := a.srv.Find()
+		if err != nil || p.Wait(ctx) != nil {
+			sleep(ctx, processPollInterval)
+			continue
+		}
+		select {
+		case a.died <- struct{}{}:
+		default:
+		}
+		a.triggerReconcile()
+	}
+}
+
+// visibleStatus returns the status without the fields in Config.HideStatusFields, which only tests set.
+func (a *Agent) visibleStatus(s *tabletv1.FullStatus) *tabletv1.FullStatus {
+	if len(a.hidden) == 0 {
+		return s
+	}
+	s = proto.CloneOf(s)
+	presence.Hide(s, a.hidden...)
+	return s
+}
+
+// readStatus reads the whole status now.
+func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
+	s := a.agentStatus()
+	a.reader.Read(ctx, s)
+	if s.Replication != nil {
+		st := a.stateFile.State()
+		s.Replication.Held = proto.Bool(st.ReceiverHeld(st.Term))
+		repl.ReportRequiredPosition(a.stateFile, s)
+		a.reconnector.Observe(s.Replication)
+	}
+	if s.Redo != nil {
+		redo := a.redo.State()
+		s.Redo.Failing, s.Redo.LastError = proto.Uint32(uint32(redo.Failing)), &redo.Error
+	}
+	return s
+}
+
+// agentStatus returns the status fields that require no query to the server.
+func (a *Agent) agentStatus() *tabletv1.FullStatus {
+	s := &tabletv1.FullStatus{
+		Alias: &a.cfg.Alias, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard, AgentVersion: proto.String(version.Version),
+		Capabilities: &tabletv1.Capabilities{Names: health.Capabilities()}, AgentStartedAt: timestamppb.New(a.started),
+		TakenAt: timestamppb.Now(), Unknowns: map[string]string{}, Server: &tabletv1.ServerStatus{},
+	}
+	a.hostMonitor.Fill(s, a.srv != nil, time.Now())
+	s.Lease = a.lease.Report(s.Unknowns)
+	s.Peers = a.peers.Report(s.Unknowns)
+	a.rejoin.Report(s)
+	a.reportStreams(s)
+	a.mu.Lock()
+	a.reportLeaseGrants(s.Lease)
+	known := a.stateFile.State()
+	s.Term = &known.Term
+	if s.TermPrimary = known.PrimaryOf(a.cfg.Keyspace, a.cfg.Shard); s.TermPrimary == nil {
+		s.Unknowns["term_primary"] = "the shard record has not been read since this term began"
+	}
+	if a.roleKnown {
+		own := a.ownType
+		s.OwnType, s.Fenced, s.FenceReason = &own, proto.Bool(a.fenceReason != ""), proto.String(a.fenceReason)
+	} else {
+		for _, f := range []string{"own_type", "fenced", "fence_reason"} {
+			s.Unknowns[f] = "the agent has not determined its role yet"
+		}
+	}
+	if a.view != nil {
+		if t, ok := a.view.Tablets[a.cfg.Alias]; ok && t.Type != nil {
+			s.TopoType = t.Type
+		}
+		if p := a.view.Shard.GetPrimary(); p != "" {
+			s.PrimaryAlias = proto.String(p)
+		}
+	}
+	s.Server.LastError = proto.String(a.lastError)
+	a.mu.Unlock()
+	if s.TopoType == nil {
+		s.Unknowns["topo_type"] = "the topology has not been read, or has no record of this tablet"
+	}
+	if s.PrimaryAlias == nil {
+		s.Unknowns["primary_alias"] = "the topology has not been read, or the shard has no primary"
+	}
+	if a.srv == nil {
+		s.Unknowns["server.running"], s.Unknowns["server.pid"] = "the server was adopted", "the server was adopted"
+	} else if p, err := a.srv.Find(); err == nil {
+		s.Server.Running, s.Server.Pid = proto.Bool(true), proto.Uint32(uint32(p.Pid))
+	} else {
+		s.Server.Running, s.Server.Responding = proto.Bool(false), proto.Bool(false)
+		s.Unknowns["server.pid"] = err.Error()
+	}
+	return s
+}
+
+// heartbeatLoop writes heartbeats while the server is primary, until ctx is done. A write that is blocked on a semi-sync ACK has no timeout, because each abandoned write would leave another blocked session on the server.
+func (a *Agent) heartbeatLoop(ctx context.Context) {
+	_, uid, err := topo.ParseAlias(a.cfg.Alias)
+	if err != nil {
+		return // the configuration was validated
+	}
+	ticker := time.NewTicker(a.cfg.HeartbeatInterval)
+	defer ticker.Stop()
+	failing := false
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		isPrimary := a.isWritablePrimary()
+		a.mu.Lock()
+		term := a.stateFile.State().Term
+		ended := make(chan struct{})
+		if isPrimary {
+			a.heartbeatDone = ended
+		}
+		a.mu.Unlock()
+		if !isPrimary {
+			a.hostMonitor.ResetCommit()
+			continue
+		}
+		done := a.hostMonitor.BeginCommit()
+		err := a.reader.WriteHeartbeat(ctx, uid, a.cfg.Alias, term)
+		done()
+		close(ended)
+		if (err != nil) != failing && ctx.Err() == nil {
+			failing = err != nil
+			a.log.Warn("heartbeat", "failing", failing, "error", err)
+		}
+	}
+}
+
+// lastHeartbeat returns a channel that is closed when the latest heartbeat write finishes, or nil before the first heartbeat.
+func (a *Agent) lastHeartbeat() <-chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.heartbeatDone
+}

@@ -1,0 +1,187 @@
+package streamer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/cdc"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+const (
+	// At most maxFeeds change feeds can be open. Each buffers feedReadAheadBytes for reading and as much for sending, 128 MB in total.
+	maxFeeds, feedReadAheadBytes = 32, 2 << 20
+	// feedHeartbeatInterval is how often an idle feed reports its position.
+	feedHeartbeatInterval = 500 * time.Millisecond
+	// maxRolledBackRanges limits how many rolled-back ranges of large transactions are retained.
+	maxRolledBackRanges = 1000
+)
+
+// errNotPrimary indicates that the client must resume the feed on another tablet.
+var errNotPrimary = errors.New("the tablet is not its shard's primary")
+
+// Handler returns the path and the HTTP handler of the change feed service.
+func (m *Streamer) Handler() (string, http.Handler) {
+	return changev1connect.NewChangeServiceHandler(m)
+}
+
+// ReadChanges implements the ReadChanges RPC. It returns FailedPrecondition for errors that are not retryable.
+func (m *Streamer) ReadChanges(ctx context.Context, req *connect.Request[changev1.ReadChangesRequest], out *connect.ServerStream[changev1.ReadChangesResponse]) error {
+	select {
+	case m.feedSlots <- struct{}{}:
+		defer func() { <-m.feedSlots }()
+	default:
+		return connect.NewError(connect.CodeResourceExhausted, fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
+	}
+	err := m.readChanges(ctx, req.Msg, out.Send)
+	if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.rolledBack = slices.Concat(m.rolledBack[max(0, len(m.rolledBack)-maxRolledBackRanges):], rolledBack.Ranges)
+	}
+	if isPermanent(err) || errors.Is(err, cdc.ErrFilter) || errors.Is(err, event.ErrUndefined) {
+		return connect.NewError(connect.CodeFailedPrecondition, err)
+	}
+	return connect.NewError(connect.CodeUnavailable, err)
+}
+
+// readChanges streams changes until an error occurs.
+func (m *Streamer) readChanges(ctx context.Context, req *changev1.ReadChangesRequest, send func(*changev1.ReadChangesResponse) error) error {
+	if !m.canStream() {
+		return errNotPrimary
+	}
+	from, err := m.startPosition(ctx, req)
+	if err != nil {
+		return err
+	}
+	filter, err := cdc.NewFilter(req, func(database, table string) (*move.Table, error) { return m.describeTable(ctx, database, table) })
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	rolledBack := m.rolledBack
+	m.mu.Unlock()
+	f, err := tailer.Open(ctx, tailer.Config[cdc.Changes]{Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode, ReadAhead: feedReadAheadBytes, RolledBack: rolledBack})
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	heartbeat := time.AfterFunc(feedHeartbeatInterval, f.Wake)
+	defer heartbeat.Stop()
+	s := feedSender{send: send, filter: filter, tracker: tailer.NewTracker(from)}
+	for txns := []tailer.Txn[cdc.Changes](nil); err == nil; txns, err = f.Next(ctx) {
+		if !m.canStream() { // commits after the primary term may be errant
+			return errNotPrimary
+		}
+		if err := s.sendTxns(txns); err != nil {
+			return err
+		}
+		heartbeat.Reset(feedHeartbeatInterval)
+	}
+	return err
+}
+
+// startPosition returns the GTID position after which the feed starts.
+func (m *Streamer) startPosition(ctx context.Context, req *changev1.ReadChangesRequest) (gtid.Position, error) {
+	conn, err := m.dialSource(ctx)
+	if err != nil {
+		return gtid.Position{}, err
+	}
+	defer conn.Close()
+	current, err := tailer.Position(ctx, conn)
+	if err != nil || req.Position == nil {
+		return current, err
+	}
+	from, err := gtid.Parse(current.Flavor(), req.GetPosition())
+	if err != nil {
+		return from, fmt.Errorf("%w: parse position: %w", cdc.ErrFilter, err)
+	}
+	if current.Contains(from).IsFalse() {
+		return from, fmt.Errorf("the server is at %.200s: %w", current, dump.ErrDiverged)
+	}
+	return from, nil
+}
+
+// describeTable returns the current definition of a table, or nil if the table does not exist.
+func (m *Streamer) describeTable(ctx context.Context, database, table string) (*move.Table, error) {
+	conn, err := m.dialSource(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	list, err := diff.Tables(ctx, conn, database, []string{table})
+	if errors.Is(err, diff.ErrNoTable) {
+		return nil, nil
+	}
+	if at := slices.IndexFunc(list, func(t *move.Table) bool { return t.Name == table }); at >= 0 {
+		return list[at], nil
+	}
+	return nil, err
+}
+
+// feedSender converts binlog transactions into change feed responses.
+type feedSender struct {
+	send    func(*changev1.ReadChangesResponse) error
+	filter  *cdc.Filter
+	tracker *tailer.Tracker
+	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last response.
+	inTxn    bool
+	lastSent time.Time
+}
+
+// sendTxns sends the changes that match the filter, and periodically the feed's position. A transaction that names a successor shard ends the current response.
+func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
+	out := &changev1.ReadChangesResponse{}
+	for _, t := range txns {
+		next := &changev1.Transaction{Committed: timestamppb.New(t.Time), Rows: t.Rows.Rows, More: proto.Bool(t.More)}
+		for _, q := range t.Statements {
+			if s.filter.MatchesStatement(q.Database, q.Text) {
+				next.Statements = append(next.Statements, strings.ToValidUTF8(q.Text, "\uFFFD"))
+			}
+		}
+		if s.inTxn || len(next.Rows)+len(next.Statements) > 0 {
+			out.Transactions, s.inTxn = append(out.Transactions, next), t.More
+		}
+		if !t.More {
+			s.tracker.Add(t.ID)
+		}
+		if out.Successor = t.Rows.Successor; out.Successor != nil {
+			if err := s.flush(out); err != nil {
+				return err
+			}
+			out = &changev1.ReadChangesResponse{}
+		}
+	}
+	if len(out.Transactions) == 0 && time.Since(s.lastSent) < feedHeartbeatInterval {
+		return nil
+	}
+	return s.flush(out)
+}
+
+func (s *feedSender) flush(out *changev1.ReadChangesResponse) error {
+	if !s.inTxn {
+		current, err := s.tracker.Position()
+		if err != nil {
+			return err
+		}
+		out.Position = proto.String(current.String())
+	}
+	s.lastSent = time.Now()
+	return s.send(out)
+}

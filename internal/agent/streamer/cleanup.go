@@ -1,0 +1,356 @@
+package streamer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// cleanupInterval is how often the streamer looks for orphaned objects. cleanupTimeout limits one pass.
+	cleanupInterval, cleanupTimeout = 10 * time.Second, time.Minute
+	// writeBlockCheckInterval is how often write blocks are checked during a cross-keyspace movement. A block that no workflow requires is removed after writeBlockGracePeriod. By then the cutover that created it has finished or crashed.
+	writeBlockCheckInterval, writeBlockGracePeriod = time.Second, 7 * time.Second
+	// maxInvalidateAttempts limits the attempts to rewrite a movement record that is being modified concurrently.
+	maxInvalidateAttempts, invalidateTimeout = 10, time.Second
+)
+
+// cleanupLoop removes objects left by movements into this shard whenever the tablet is primary. It runs until ctx is done.
+func (m *Streamer) cleanupLoop(ctx context.Context) {
+	tick := time.NewTicker(writeBlockCheckInterval)
+	defer tick.Stop()
+	lastMsg, last := "", time.Time{}
+	for {
+		full := time.Since(last) >= cleanupInterval
+		if m.cfg.IsPrimary() && (full || m.mayHaveWriteBlocks.Load()) {
+			if full {
+				last = time.Now()
+			}
+			lastMsg = m.logIfChanged(ctx, lastMsg, m.cleanupOnce(ctx, full))
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// indexBuildLoop builds the indexes that workflows could not build on this shard, whenever the tablet is primary. It runs until ctx is done. It is separate from cleanupLoop because a build can take hours, and blocked tables cannot wait that long.
+func (m *Streamer) indexBuildLoop(ctx context.Context) {
+	for lastMsg := ""; sleep(ctx, cleanupInterval) == nil; {
+		if m.cfg.IsPrimary() {
+			lastMsg = m.logIfChanged(ctx, lastMsg, m.buildPendingIndexes(ctx))
+		}
+	}
+}
+
+func (m *Streamer) buildPendingIndexes(ctx context.Context) error {
+	conn, err := m.cfg.DialCleanup(ctx, move.SessionSQL())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	buildCtx, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		for sleep(buildCtx, pollInterval) == nil {
+			if m.cfg.InPlannedReparent() { // an index build blocks SET read_only
+				stop()
+			}
+		}
+	}()
+	return m.runPendingCleanups(buildCtx, conn, true)
+}
+
+// killIndexBuilds kills the workflow's DDL statements, which the server keeps running after the client disconnects.
+func (m *Streamer) killIndexBuilds(ctx context.Context, workflow string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	conn, err := m.cfg.DialCleanup(ctx, move.SessionSQL())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	return ddl.Kill(ctx, workflow, conn)
+}
+
+// logIfChanged logs err unless its text equals lastMsg. It returns the lastMsg for the next call.
+func (m *Streamer) logIfChanged(ctx context.Context, lastMsg string, err error) string {
+	if err == nil {
+		return ""
+	}
+	if ctx.Err() == nil && err.Error() != lastMsg {
+		m.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "leftovers_stay", obs.Err(err))
+	}
+	return err.Error()
+}
+
+func (m *Streamer) cleanupOnce(ctx context.Context, full bool) error {
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
+	defer cancel()
+	conn, err := m.cfg.DialCleanup(ctx, move.SessionSQL())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	err = m.removeStaleWriteBlocks(ctx, conn)
+	if full {
+		err = errors.Join(err, m.runPendingCleanups(ctx, conn, false), m.dropOrphanedStreams(ctx, conn))
+	}
+	return err
+}
+
+// removeStaleWriteBlocks removes the write blocks that no workflow requires any longer.
+func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	// Read the movements after listing the blocks, so that a block is kept if its cutover committed in between.
+	list, err := m.cfg.Topo.Movements(ctx)
+	if err != nil {
+		return err
+	}
+	var failed error
+	for _, r := range rows {
+		database, table := r[0].String(), r[1].String()
+		seconds, err := strconv.Atoi(r[2].String())
+		if err != nil {
+			return fmt.Errorf("parse age of the write block on table %s: %w", table, err)
+		}
+		if time.Duration(seconds)*time.Second < writeBlockGracePeriod || move.RequiresWriteBlock(list, m.cfg.Keyspace, m.cfg.Shard, database, table) {
+			continue
+		}
+		// A running cutover holds the shard lock.
+		if busy, err := m.cfg.Topo.ReparentInProgress(ctx, m.cfg.Keyspace, m.cfg.Shard); busy || err != nil {
+			return errors.Join(failed, err)
+		}
+		unblocked, err := m.unblockTable(ctx, list, database, table)
+		if unblocked {
+			m.cfg.Log.Info("table_opened", "table", database+"."+table, "reason", "no workflow requires the write block")
+		}
+		failed = errors.Join(failed, err) // continue with the remaining tables
+	}
+	return failed
+}
+
+// invalidateCutovers rewrites the movement records that include the table. A cutover commits only if its record's revision is unchanged, so this fails any cutover that still assumes the table is blocked. It reports whether a record now requires the block.
+func (m *Streamer) invalidateCutovers(ctx context.Context, list []*reshardv1.Movement, database, table string) (blocked bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, invalidateTimeout) // the table is locked
+	defer cancel()
+	for _, mv := range list {
+		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard) || !slices.ContainsFunc(mv.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table }) {
+			continue
+		}
+		for attempt := 1; ; attempt++ {
+			current, rev, err := m.cfg.Topo.Movement(ctx, mv.GetWorkflow())
+			if errors.Is(err, topo.ErrNotFound) {
+				break
+			}
+			if err != nil {
+				return false, err
+			}
+			if move.RequiresWriteBlock([]*reshardv1.Movement{current}, m.cfg.Keyspace, m.cfg.Shard, database, table) {
+				return true, nil
+			}
+			if _, err = m.cfg.Topo.PutMovement(ctx, current, rev); err == nil {
+				break
+			}
+			if !errors.Is(err, topo.ErrConflict) || attempt == maxInvalidateAttempts {
+				return false, err
+			}
+		}
+	}
+	return false, nil
+}
+
+// unblockTable removes a table's write block in a separate session, unless the block was recreated after it was listed. The table lock prevents a concurrent cutover from recreating it.
+func (m *Streamer) unblockTable(ctx context.Context, list []*reshardv1.Movement, database, table string) (unblocked bool, err error) {
+	conn, err := m.cfg.DialCleanup(ctx, move.SessionSQL())
+	if err != nil {
+		return false, err
+	}
+	defer conn.Close()
+	for _, sql := range []string{"SET SESSION lock_wait_timeout = 1", "LOCK TABLES " + value.Ident(database) + "." + value.Ident(table) + " WRITE"} {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return false, fmt.Errorf("unblock writes to table %s: %w", table, err)
+		}
+	}
+	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
+	if err != nil {
+		return false, err
+	}
+	for _, r := range rows {
+		if r[0].String() == database && r[1].String() == table {
+			if seconds, err := strconv.Atoi(r[2].String()); err != nil || time.Duration(seconds)*time.Second < writeBlockGracePeriod {
+				return false, err
+			}
+			if blocked, err := m.invalidateCutovers(ctx, list, database, table); blocked || err != nil {
+				return false, err
+			}
+			return true, applier.UnblockWrites(ctx, conn, database, table)
+		}
+	}
+	return false, nil
+}
+
+// isLocalShard reports whether a source or target of a movement is this shard.
+func (m *Streamer) isLocalShard(e *reshardv1.MovementEnd) bool {
+	return e.GetKeyspace() == m.cfg.Keyspace && e.GetShard() == m.cfg.Shard
+}
+
+// dropOrphanedStreams removes the streams that belong to no movement.
+func (m *Streamer) dropOrphanedStreams(ctx context.Context, conn *client.Conn) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
+	if err != nil {
+		return fmt.Errorf("list the streams into this shard: %w", err)
+	}
+	for _, r := range rows {
+		id := r[0].String()
+		workflow, generation, ok := move.ParseStreamID(id)
+		if !ok {
+			continue // created by a later release
+		}
+		// Read each movement after listing the streams. A movement is stored in the topology before its streams are created.
+		current, _, err := m.cfg.Topo.Movement(ctx, workflow)
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return err
+		}
+		if err == nil && current.GetGeneration() <= generation {
+			continue
+		}
+		if err := applier.DropStream(ctx, conn, id); err != nil {
+			return err
+		}
+		m.cfg.Log.Info("stream_removed", "stream", id, "reason", "the stream belongs to no workflow")
+	}
+	return nil
+}
+
+// runPendingCleanups performs the cleanups that workflows skipped because this shard was unreachable. If indexes is true, it runs those that build indexes. Otherwise it runs the others.
+func (m *Streamer) runPendingCleanups(ctx context.Context, conn *client.Conn, indexes bool) error {
+	list, err := m.cfg.Topo.Movements(ctx)
+	if err != nil {
+		return err
+	}
+	for _, mv := range list {
+		if mv.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+			continue
+		}
+		for _, d := range mv.GetPendingCleanups() {
+			if !m.isLocalCleanup(d) || (len(d.GetIndex()) > 0) != indexes {
+				continue
+			}
+			if err := m.runPendingCleanup(ctx, conn, list, mv, d); err != nil {
+				return fmt.Errorf("clean up after workflow %s: %w", mv.GetWorkflow(), err)
+			}
+		}
+	}
+	return nil
+}
+
+// reasonToKeepTables returns why the tables must not be removed, or "". They are kept if the shard has started serving or another workflow moves them. Serving is no reason in a cross-keyspace movement, whose target serves throughout.
+func (m *Streamer) reasonToKeepTables(ctx context.Context, list []*reshardv1.Movement, owner *reshardv1.Movement) (reason string, err error) {
+	shard, _, err := m.cfg.Topo.Shard(ctx, m.cfg.Keyspace, m.cfg.Shard)
+	if err != nil {
+		return "", err
+	}
+	if !move.AcrossKeyspaces(owner) && (shard.GetServing() || shard.GetReads() != nil) {
+		return "the shard is serving", nil
+	}
+	for _, other := range list {
+		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+			return "workflow " + other.GetWorkflow() + " is moving the tables", nil
+		}
+	}
+	return "", nil
+}
+
+func (m *Streamer) isLocalCleanup(d *reshardv1.PendingCleanup) bool {
+	return d.GetKeyspace() == m.cfg.Keyspace && d.GetShard() == m.cfg.Shard
+}
+
+// runPendingCleanup removes the streams first, so that they cannot refill the tables. It then removes the tables, builds the deferred indexes of those that remain, and clears the pending cleanup.
+func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement, d *reshardv1.PendingCleanup) error {
+	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
+	if err != nil {
+		return err
+	}
+	for _, r := range rows {
+		if workflow, _, ok := move.ParseStreamID(r[0].String()); ok && workflow == mv.GetWorkflow() {
+			if err := applier.DropStream(ctx, conn, r[0].String()); err != nil {
+				return err
+			}
+		}
+	}
+	reason, err := m.reasonToKeepTables(ctx, list, mv)
+	if err != nil {
+		return err
+	}
+	drop, empty := d.GetDrop(), d.GetEmpty()
+	var newer []string
+	if move.AcrossKeyspaces(mv) {
+		// Applications have been using this shard throughout. A table created since belongs to them, and a pre-existing table may hold their rows.
+		if drop, newer, err = splitByCreateTime(ctx, conn, d); err != nil {
+			return err
+		}
+		empty = nil
+	}
+	if reason == "" {
+		if err := applier.RemoveTables(ctx, conn, d.GetDatabase(), drop, empty); err != nil {
+			return err
+		}
+	}
+	if reason == "" && len(newer) > 0 {
+		return fmt.Errorf("tables %v were created or changed after the workflow ended; drop them, or keep them and run `pelorus workflow doctor --fix`", newer)
+	}
+	keys, _ := move.RecordedIndexes(mv, d.GetIndex())
+	plan, err := ddl.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
+	if err != nil {
+		return err
+	}
+	if err := ddl.BuildIndexes(ctx, mv.GetWorkflow(), conn, plan); err != nil {
+		if ctx.Err() != nil {
+			err = errors.Join(err, m.killIndexBuilds(ctx, mv.GetWorkflow()))
+		}
+		return err
+	}
+	if err := m.cfg.Topo.RemovePendingCleanup(ctx, mv.GetWorkflow(), m.cfg.Keyspace, m.cfg.Shard); err != nil {
+		return err
+	}
+	m.cfg.Log.Info("debt_paid", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty, "indexed", d.GetIndex(), "spared", reason)
+	return nil
+}
+
+// splitByCreateTime divides the tables to drop into those that existed when the cleanup was recorded and those created later, according to information_schema.
+func splitByCreateTime(ctx context.Context, conn *client.Conn, d *reshardv1.PendingCleanup) (older, newer []string, err error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, UNIX_TIMESTAMP(create_time) <= "+strconv.FormatInt(d.GetSince().GetSeconds(), 10)+
+		" FROM information_schema.tables WHERE table_schema = "+value.String(d.GetDatabase()))
+	if err != nil {
+		return nil, nil, fmt.Errorf("read table creation times: %w", err)
+	}
+	for _, r := range rows {
+		switch {
+		case !slices.Contains(d.GetDrop(), r[0].String()):
+		case r[1].String() == "1":
+			older = append(older, r[0].String())
+		default:
+			newer = append(newer, r[0].String())
+		}
+	}
+	return older, newer, nil
+}

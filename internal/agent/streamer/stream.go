@@ -1,0 +1,296 @@
+package streamer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/diff"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/topo"
+
+	"golang.org/x/sync/errgroup"
+)
+
+func cmpText(a, b string) int { return strings.Compare(a, b) }
+
+const (
+	// minSessions and maxSessions bound the result of sessionCount.
+	minSessions, maxSessions = 2, 8
+	// otherSourcesPollInterval is how often the copy progress of other sources is polled.
+	otherSourcesPollInterval = time.Second
+)
+
+// sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The same number of write sessions is divided among the targets, with at least one each.
+func sessionCount() int { return min(max(runtime.GOMAXPROCS(0)/2, minSessions), maxSessions) }
+
+// runOnce connects, resumes the stream from its saved position and runs it until an error occurs.
+func (s *stream) runOnce(ctx context.Context) error {
+	source, err := s.dialSource(ctx)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	cfg := copier.Config{
+		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack, TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning, OnProgress: s.status.setProgress,
+		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
+		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
+	}
+	throttler := &throttler{stream: s, conn: source}
+	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy, throttler.throttleBacklog; s.movement.GetNoThrottle() {
+		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
+	}
+	defer func() {
+		for _, t := range cfg.Targets {
+			for _, c := range append(t.ExtraConns, t.Conn) {
+				_ = c.Close() // uncommitted work is redone on resume
+			}
+		}
+	}()
+	targetIndexes, err := move.TargetsOf(s.movement, s.source)
+	if err != nil {
+		return err
+	}
+	useLoadData := true
+	for _, i := range targetIndexes {
+		localInfile, err := s.connectTarget(ctx, &cfg, i, sessionCount()/len(targetIndexes))
+		if err != nil {
+			to := s.movement.GetTargets()[i]
+			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
+		}
+		useLoadData = useLoadData && localInfile
+	}
+	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
+	if cfg.OnDDL != copier.StopAtDDL {
+		schemaConn, database = cfg.Targets[0].Conn, cfg.TargetDatabase
+	}
+	if cfg.Tables, err = s.loadTables(ctx, source, schemaConn, database); err != nil {
+		return err
+	}
+	for i := range cfg.Tables {
+		if useLoadData {
+			cfg.Tables[i].Table = cfg.Tables[i].WithLoadData()
+		}
+	}
+	err = copier.Run(ctx, cfg)
+	if ctx.Err() != nil && cfg.OnDDL == copier.ApplyDDL {
+		for _, i := range targetIndexes {
+			s.killIndexBuilds(ctx, s.movement.GetTargets()[i])
+		}
+	}
+	return err
+}
+
+// ddlPolicies maps API values to DDL policies. Any other value stops the stream at a DDL statement.
+var ddlPolicies = map[reshardv1.OnDdl]copier.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copier.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copier.IgnoreDDL}
+
+// connectTarget opens this stream's share of the given number of sessions on a target and adds the target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the sessions, even after an error.
+func (s *stream) connectTarget(ctx context.Context, cfg *copier.Config, target, sessions int) (useLoadData bool, err error) {
+	to := s.movement.GetTargets()[target]
+	into, err := move.StreamsInto(s.movement)
+	if err != nil {
+		return false, err
+	}
+	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
+	t := copier.Target{Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped, Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) }}
+	for _, other := range into[target] {
+		if other != s.source {
+			t.OtherStreams = append(t.OtherStreams, move.StreamID(s.movement, other))
+		}
+	}
+	if t.Range, err = vindex.ParseShardName(to.GetShard()); err != nil {
+		return false, err
+	}
+	if t.Conn, err = s.dial(ctx, to); err != nil {
+		return false, err
+	}
+	defer func() { cfg.Targets = append(cfg.Targets, t) }()
+	_, localInfile, err := t.Conn.QueryAll(ctx, "SELECT @@GLOBAL.local_infile")
+	if err != nil {
+		return false, err
+	}
+	epoch, err := applier.CurrentEpoch(ctx, t.Conn, t.Stream)
+	if err != nil {
+		return false, err
+	}
+	cfg.Epoch = max(cfg.Epoch, epoch+1)
+	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[target]) { // sessions that update the same groups would contend
+		extraConn, err := s.dial(ctx, to)
+		if err != nil {
+			return false, err
+		}
+		t.ExtraConns = append(t.ExtraConns, extraConn)
+	}
+	return localInfile[0][0].String() == "1", nil
+}
+
+// buildDeferredIndexes builds the deferred indexes on all targets concurrently. If a target has several sources, the first source builds its indexes.
+func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) error {
+	into, err := move.StreamsInto(s.movement)
+	if err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	var sourceMu sync.Mutex
+	for i, to := range s.movement.GetTargets() {
+		if len(to.GetCreatedTables()) == 0 || len(into[i]) == 0 || into[i][0] != s.source {
+			continue
+		}
+		g.Go(func() error {
+			conn, err := s.dial(ctx, to)
+			if err != nil {
+				return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
+			}
+			defer conn.Close()
+			if err := s.waitForOtherSources(ctx, conn, into[i][1:]); err != nil {
+				return err
+			}
+			sourceMu.Lock()
+			clauses, err := ddl.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetCreatedTables())
+			sourceMu.Unlock()
+			if err == nil {
+				err = ddl.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
+			}
+			if ctx.Err() != nil {
+				s.killIndexBuilds(ctx, to)
+			}
+			return err
+		})
+	}
+	return g.Wait()
+}
+
+// waitForOtherSources waits until the given sources have also copied all their rows to target.
+func (s *stream) waitForOtherSources(ctx context.Context, target *client.Conn, sources []int) error {
+	for _, source := range sources {
+		id := move.StreamID(s.movement, source)
+		for {
+			p, err := copier.ReadProgress(ctx, target, id)
+			if err != nil {
+				return err
+			}
+			if p.Copied {
+				break
+			}
+			s.status.setWaitingFor("the copy from shard " + s.movement.GetSources()[source].GetShard())
+			if err := sleep(ctx, otherSourcesPollInterval); err != nil {
+				return err
+			}
+		}
+	}
+	s.status.setWaitingFor("")
+	return nil
+}
+
+// killIndexBuilds kills the workflow's DDL statements on a target. The server keeps running them after the client disconnects.
+func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxRetryDelay)
+	defer cancel()
+	conn, err := s.dial(ctx, to)
+	if err == nil {
+		defer conn.Close()
+		err = ddl.Kill(ctx, s.movement.GetWorkflow(), conn)
+	}
+	if err != nil {
+		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_goes_on", slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
+	}
+}
+
+// checkRunning reads the topology directly to check that the stream may run. A workflow marks a stream as stopped in the topology before it revokes ownership on the targets.
+func (s *stream) checkRunning(ctx context.Context) error {
+	current, _, err := s.cfg.Topo.Movement(ctx, s.movement.GetWorkflow())
+	switch {
+	case errors.Is(err, topo.ErrNotFound):
+		return errStopped
+	case err != nil:
+		return err
+	case !sameMovement(current, s.movement) || current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING || !s.canStream():
+		return errStopped
+	}
+	return nil
+}
+
+// loadTables returns the tables that this source must move, as defined in database schemaDB on schemaConn. It records their estimated sizes in the stream status.
+func (s *stream) loadTables(ctx context.Context, conn, schemaConn *client.Conn, schemaDB string) ([]copier.Table, error) {
+	database := s.movement.GetSources()[s.source].GetDatabase()
+	var names []string
+	specs := map[string]*reshardv1.MovedTable{}
+	for _, t := range s.movement.GetTables() {
+		if t.GetOnSources() != nil || s.source == 0 {
+			names = append(names, t.GetName())
+			specs[t.GetName()] = t
+		}
+	}
+	if len(names) == 0 {
+		return nil, nil
+	}
+	list, err := diff.Tables(ctx, schemaConn, schemaDB, names)
+	if err != nil {
+		return nil, err
+	}
+	sizes, err := diff.EstimateRows(ctx, conn, database)
+	if err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(sizes, func(name string, _ uint64) bool { return specs[name] == nil })
+	s.status.start(sizes)
+	out := make([]copier.Table, 0, len(list))
+	for _, t := range list {
+		t = t.WithName(database, "")
+		placement, err := t.PlacementFromProto(specs[t.Name].GetOnTargets())
+		if err != nil {
+			return nil, err
+		}
+		if own := specs[t.Name].GetOnSources(); own != nil && len(s.movement.GetSources()) > 1 {
+			t = t.MultiSource(own.GetColumns())
+		}
+		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
+		out = append(out, copier.Table{Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed, SingleSource: specs[t.Name].GetOnSources() == nil})
+	}
+	return out, nil
+}
+
+// primary returns the primary tablet of a shard.
+func (s *stream) primary(ctx context.Context, to *reshardv1.MovementEnd) (*topov1.Tablet, error) {
+	shard, _, err := s.cfg.Topo.Shard(ctx, to.GetKeyspace(), to.GetShard())
+	if err != nil {
+		return nil, err
+	}
+	if shard.GetPrimary() == "" {
+		return nil, errcode.New(errcode.NoPrimary, to.GetKeyspace()+"/"+to.GetShard())
+	}
+	t, _, err := s.cfg.Topo.Tablet(ctx, to.GetKeyspace(), to.GetShard(), shard.GetPrimary())
+	return t, err
+}
+
+// dial opens a session on the primary of a shard. If that server is no longer primary, it rejects the writes.
+func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.Conn, error) {
+	t, err := s.primary(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	// If this host disappears, the target must not hold the session's locks for hours. copier.Run pings idle sessions before the timeout expires.
+	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
+	return client.Dial(ctx, client.Config{
+		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User, Password: s.cfg.Login.Password,
+		FoundRows: true, LocalFiles: true, InitSQL: session,
+	})
+}

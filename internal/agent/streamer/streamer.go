@@ -1,0 +1,238 @@
+// Package streamer runs the row streams that leave this tablet's shard while the tablet is primary. It reads the set of streams from the topology and checks the topology again each time a stream resumes. It also removes orphaned objects left by streams into the shard, and serves change feeds from the same binlog reader.
+//
+// Workflows decide what to move and when to switch traffic. The streamer cannot write to the targets of a stopped movement, because a target rejects writes from a former owner of a stream.
+package streamer
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// pollInterval is how often the streamer checks whether the tablet is primary. There is no notification for this.
+	pollInterval = 250 * time.Millisecond
+	// minRetryDelay and maxRetryDelay bound the backoff after a failure. permanentErrorDelay applies after an error that needs manual intervention.
+	minRetryDelay, maxRetryDelay, permanentErrorDelay = 50 * time.Millisecond, 5 * time.Second, 30 * time.Second
+	// firstReaderID is the start of the server_id range for binlog readers. It is far above the server IDs of tablets.
+	firstReaderID, readerIDCount = 4_200_000_000, 90_000_000
+)
+
+// Config configures a Streamer.
+type Config struct {
+	Keyspace, Shard string
+	Topo            *topo.Topo
+	// DialSource opens a session on the local server with the admin account, which stays connected when application sessions are killed.
+	DialSource func(ctx context.Context, initial []string) (*client.Conn, error)
+	// DialCleanup opens a session for writing to the local server. Its account must be subject to read_only, which on MariaDB the admin account is not. The primary term can end at any time, and a write after its final position would be an errant transaction.
+	DialCleanup func(ctx context.Context, initial []string) (*client.Conn, error)
+	// Login is the account for other shards' servers.
+	Login credentials.Login
+	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent reports whether the tablet was demoted on request and no other tablet has been promoted yet. In that state the rest of its binlog must still be streamed.
+	IsPrimary, InPlannedReparent func() bool
+	// Agent returns a client for another tablet's agent.
+	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
+	Log   *slog.Logger
+}
+
+// Streamer runs the outgoing streams of a shard. Create it with New and start it with Run.
+type Streamer struct {
+	cfg Config
+
+	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which can block writes to its tables.
+	mayHaveWriteBlocks atomic.Bool
+
+	// hub is the binlog reader shared by all streams and feeds. readerSeq counts the server IDs assigned to readers.
+	hub       *dump.Hub
+	readerSeq atomic.Uint32
+	// feedSlots is a semaphore that limits the number of open change feeds.
+	feedSlots chan struct{}
+
+	mu      sync.Mutex
+	streams map[string]*stream
+	// rolledBack lists the rolled-back events that change feeds skip.
+	rolledBack []tailer.RolledBackRange
+}
+
+// New creates a Streamer without starting it.
+func New(cfg Config) *Streamer {
+	m := &Streamer{cfg: cfg, streams: map[string]*stream{}, feedSlots: make(chan struct{}, maxFeeds)}
+	m.hub = tailer.NewHub(m.dialSource, m.nextReaderID)
+	return m
+}
+
+// dialSource opens a session on the local server, initialized with move.SessionSQL.
+func (m *Streamer) dialSource(ctx context.Context) (*client.Conn, error) {
+	return m.cfg.DialSource(ctx, move.SessionSQL())
+}
+
+// nextReaderID returns a server_id for a new binlog reader.
+func (m *Streamer) nextReaderID() uint32 { return firstReaderID + m.readerSeq.Add(1)%readerIDCount }
+
+// Run runs streams and background cleanup until ctx is done.
+func (m *Streamer) Run(ctx context.Context) {
+	updates := m.cfg.Topo.WatchMovements(ctx)
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.cleanupLoop(ctx) })
+	wg.Go(func() { m.indexBuildLoop(ctx) })
+	var list []*reshardv1.Movement
+	known := false
+	for {
+		select {
+		case v, ok := <-updates:
+			if !ok {
+				<-ctx.Done()
+				return
+			}
+			list, known = v, true
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		if known {
+			m.reconcile(ctx, &wg, list)
+		}
+	}
+}
+
+// reconcile starts and stops streams to match the movements in list.
+func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*reshardv1.Movement) {
+	m.mayHaveWriteBlocks.Store(slices.ContainsFunc(list, func(mv *reshardv1.Movement) bool {
+		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard)
+	}))
+	wanted := map[string]*stream{}
+	if m.canStream() {
+		for _, mv := range list {
+			source := slices.IndexFunc(mv.GetSources(), m.isLocalShard)
+			if source >= 0 && mv.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
+				wanted[move.StreamID(mv, source)] = &stream{Streamer: m, movement: mv, source: source}
+			}
+		}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for id, s := range m.streams {
+		if wanted[id] == nil || !sameMovement(wanted[id].movement, s.movement) {
+			s.stop()
+			delete(m.streams, id)
+		}
+	}
+	for id, s := range wanted {
+		if m.streams[id] != nil {
+			continue
+		}
+		s.serverID = m.nextReaderID()
+		streamCtx, stop := context.WithCancel(ctx)
+		s.stop, m.streams[id] = stop, s
+		wg.Go(func() { s.run(streamCtx) })
+	}
+}
+
+// sameMovement reports whether a stream can keep running after its movement record changed from a to b. It cannot if, for example, a new workflow has reused the name of a canceled one.
+func sameMovement(a, b *reshardv1.Movement) bool {
+	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
+		return &reshardv1.Movement{Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
+	}
+	return proto.Equal(spec(a), spec(b))
+}
+
+// canStream reports whether streams should read from this tablet's server.
+func (m *Streamer) canStream() bool { return m.cfg.IsPrimary() || m.cfg.InPlannedReparent() }
+
+// Report returns the status of all streams.
+func (m *Streamer) Report() *tabletv1.StreamsStatus {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	out := &tabletv1.StreamsStatus{}
+	for _, s := range m.streams {
+		out.List = append(out.List, s.status.report(s.movement))
+	}
+	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int { return cmpText(a.GetWorkflow(), b.GetWorkflow()) })
+	return out
+}
+
+// stream sends the rows of one source shard to all of its targets.
+type stream struct {
+	*Streamer
+	movement *reshardv1.Movement
+	source   int
+	serverID uint32
+	stop     context.CancelFunc
+	// rolledBack lists the events that the stream skips because their source transaction rolled them back.
+	rolledBack []tailer.RolledBackRange
+
+	status streamStatus
+}
+
+// errStopped indicates that the stream is no longer marked as running in the topology.
+var errStopped = errors.New("the stream was stopped")
+
+// permanentErrors lists the errors that a retry cannot fix.
+var permanentErrors = []error{
+	copier.ErrAltered, copier.ErrNoKey, copier.ErrUnroutable, move.ErrRowMismatch, tailer.ErrPrepared, tailer.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
+}
+
+func isPermanent(err error) bool {
+	return slices.ContainsFunc(permanentErrors, func(e error) bool { return errors.Is(err, e) })
+}
+
+// run runs the stream until ctx is done, restarting it with backoff after errors.
+func (s *stream) run(ctx context.Context) {
+	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetGeneration())
+	log.Info("stream_begun", "targets", len(s.movement.GetTargets()))
+	delay := minRetryDelay
+	for {
+		start := time.Now()
+		err := s.runOnce(ctx)
+		if ctx.Err() != nil {
+			log.Info("stream_ended")
+			return
+		}
+		if errors.Is(err, copier.ErrRestart) {
+			log.Info("stream_altered_table", obs.Err(err))
+			continue
+		}
+		if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {
+			s.rolledBack = append(s.rolledBack, rolledBack.Ranges...)
+		}
+		if time.Since(start) > maxRetryDelay {
+			delay = minRetryDelay
+		}
+		if s.status.setError(err) {
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_stands_still", slog.Bool("never_heals", isPermanent(err)), obs.Err(err))
+		}
+		if isPermanent(err) {
+			delay = permanentErrorDelay
+		}
+		timer := time.NewTimer(delay)
+		select {
+		case <-ctx.Done():
+			timer.Stop()
+		case <-timer.C:
+		}
+		delay = min(2*delay, maxRetryDelay)
+	}
+}

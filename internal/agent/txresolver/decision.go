@@ -1,0 +1,147 @@
+package txresolver
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+// errUndecided means that the coordinator's transaction is in the middle of its commit.
+var errUndecided = errors.New("the coordinator is committing")
+
+// coordinatorLockTimeout is how long an abort waits for the coordinator's transaction, which may be committing.
+const coordinatorLockTimeout = 2 * time.Second
+
+// resolveDecision returns a transaction's decision from the coordinator's shard, and records an abort if there is none. The result is durable under that shard's durability policy. For an aborted transaction, it also kills the connection on the coordinator's server.
+func (r *Resolver) resolveDecision(ctx context.Context, h *header) (redo.Decision, error) {
+	v, err := r.decide(ctx, h)
+	if ctx.Err() == nil {
+		r.recordReachability(h.coordinator, err == nil || errors.Is(err, errUndecided))
+	}
+	return v, err
+}
+
+// decide implements resolveDecision without recording the shard's reachability.
+func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
+	defer cancel()
+	c, accountLocked, err := r.dialShard(ctx, h.coordinator)
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	v, err := readDecision(ctx, c, h.txnID)
+	if err != nil {
+		return "", fmt.Errorf("read the decision of %s on %s: %w", h.txnID, h.coordinator, err)
+	}
+	if v == "" {
+		v, err = abort(ctx, c, h)
+	} else if v == redo.Commit {
+		err = barrier(ctx, c)
+	}
+	if err == nil && v == redo.Abort && !accountLocked { // locking the account already killed the connection
+		err = killCoordinatorConn(ctx, c, h)
+	}
+	if err != nil {
+		return "", fmt.Errorf("decide %s on %s: %w", h.txnID, h.coordinator, err)
+	}
+	return v, nil
+}
+
+// dialShard connects to a shard's primary with the application account, so that a stale primary rejects writes. A shard whose data has moved to other shards locks that account but still holds its decisions. In that case it uses the stream account, which read_only restricts in the same way.
+func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn, accountLocked bool, err error) {
+	addr, err := r.cfg.Shards.Primary(ctx, shard)
+	if err != nil {
+		return nil, false, fmt.Errorf("find the primary of %s: %w", shard, err)
+	}
+	c, err = dial(ctx, "tcp", addr, r.cfg.App, coordinatorLockTimeout)
+	if err != nil && flavor.IsAccountLocked(errno(err)) {
+		c, err = dial(ctx, "tcp", addr, r.cfg.Stream, coordinatorLockTimeout)
+		return c, true, err
+	}
+	return c, false, err
+}
+
+func readDecision(ctx context.Context, c *client.Conn, txnID string) (redo.Decision, error) {
+	rows, err := query(ctx, c, redo.SelectDecision(txnID))
+	if err != nil || len(rows) == 0 {
+		return "", err
+	}
+	return redo.Decision(rows[0][0]), nil
+}
+
+// abort records an abort decision. If a decision was recorded concurrently, it returns that one.
+func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error) {
+	_, err := c.Exec(ctx, redo.InsertDecision(h.txnID, redo.Abort, []string{h.coordinator, h.participant}))
+	switch errno(err) {
+	case errDuplicate:
+		v, err := readDecision(ctx, c, h.txnID)
+		if err == nil && v == redo.Commit {
+			err = barrier(ctx, c)
+		}
+		if err == nil && v == "" {
+			err = errUndecided
+		}
+		return v, err
+	case errLockWait, errDeadlock:
+		return "", errUndecided
+	}
+	return redo.Abort, err
+}
+
+// barrier waits until every commit that is visible on the server has received its semi-sync ACK.
+func barrier(ctx context.Context, c *client.Conn) error {
+	for _, sql := range redo.Barrier("barrier-" + rand.Text()) {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("wait for earlier commits: %w", err)
+		}
+	}
+	return nil
+}
+
+// killCoordinatorConn kills the coordinator's transaction if a stalled gateway still has it open. The transaction can no longer commit but still holds its locks.
+func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
+	rows, err := query(ctx, c, redo.SelectTransaction(h.coordConnID, h.ageNow().Microseconds()))
+	if err != nil {
+		return fmt.Errorf("find the coordinator's transaction: %w", err)
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	if err := kill(ctx, c, h.coordConnID); err != nil {
+		return err
+	}
+	for {
+		rows, err := query(ctx, c, redo.SelectSessions([]uint64{h.coordConnID}))
+		if err != nil {
+			return fmt.Errorf("find the coordinator's connection: %w", err)
+		}
+		if len(rows) == 0 {
+			return nil
+		}
+		if !sleep(ctx, killPollInterval) {
+			return fmt.Errorf("wait for the coordinator's connection to close: %w", ctx.Err())
+		}
+	}
+}
+
+// killPollInterval is the interval between checks for a killed connection, which normally exits within milliseconds.
+const killPollInterval = 10 * time.Millisecond
+
+// sleep waits for d. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return false
+	case <-t.C:
+		return true
+	}
+}

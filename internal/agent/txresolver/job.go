@@ -1,0 +1,356 @@
+package txresolver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+)
+
+// job resolves one transaction on this server, on a dedicated connection.
+type job struct {
+	r      *Resolver
+	header header
+	login  credentials.Login
+	cancel context.CancelFunc
+	// opening is true for a job started by BeforeOpen. It uses the DBA account and takes the row locks before it queries the coordinator.
+	opening bool
+	// hasWaitSlot is true if the job has one of the maxWaiting slots. It is guarded by Resolver.mu.
+	hasWaitSlot bool
+	// ready is closed when the transaction's row locks are held or cannot be taken. done is closed when the job ends.
+	ready, done chan struct{}
+	readyOnce   sync.Once
+	// unsigned is true if the record has no valid signature, so its replay was deferred until the server is writable.
+	unsigned bool
+	// changed describes the first replayed statement that affected a different number of rows than it did originally.
+	changed string
+}
+
+// markReady releases the callers that wait for the job's row locks.
+func (j *job) markReady() { j.readyOnce.Do(func() { close(j.ready) }) }
+
+// errBusy means that the original transaction or another replay has the redo record locked.
+var errBusy = errors.New("the redo record is locked by another session")
+
+// startJob starts a job for a redo record. It returns nil if one is running, the retry is not due, the phase does not match or no slot is free.
+func (r *Resolver) startJob(h header, opening bool) *job {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	t := r.retries[h.txnID]
+	switch {
+	case r.jobs[h.txnID] != nil, t != nil && time.Now().Before(t.next), r.base.Err() != nil,
+		opening != (r.phase == phaseOpening), r.phase == phaseIdle:
+		return nil
+	}
+	j := &job{r: r, header: h, login: r.cfg.App, opening: opening, ready: make(chan struct{}), done: make(chan struct{})}
+	if opening {
+		j.login = r.cfg.Admin
+	}
+	if !r.admit(j) {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(r.base)
+	j.cancel = cancel
+	r.jobs[h.txnID] = j
+	r.wg.Go(func() {
+		defer cancel()
+		v, err := j.run(ctx)
+		r.finishJob(j, v, err, ctx.Err() != nil)
+		j.markReady()
+		close(j.done)
+	})
+	return j
+}
+
+// finishJob records a job's result and schedules a retry if necessary.
+func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) {
+	id := j.header.txnID
+	r.mu.Lock()
+	delete(r.jobs, id)
+	var t retryState
+	switch {
+	case err == nil:
+		delete(r.retries, id)
+	case !canceled && r.phase != phaseIdle:
+		if r.retries[id] != nil {
+			t = *r.retries[id]
+		}
+		var failed *replayError
+		t.attempts++
+		t.next, t.err, t.replayFailed = time.Now().Add(retryDelay(t.attempts)), err, errors.As(err, &failed)
+		if errors.Is(err, errBusy) {
+			t.attempts, t.next = 0, time.Now().Add(minRetryDelay)
+		}
+		r.retries[id] = &t
+	}
+	r.mu.Unlock()
+	log := r.cfg.Log.With("txn", id, "shard", j.header.participant, "coordinator", j.header.coordinator, "verdict", string(v))
+	switch {
+	case err == nil && v != "":
+		r.metrics.finished(v)
+		log.Info("txn_resolved", "age", j.header.ageNow().Round(time.Millisecond))
+		if v == redo.Commit && j.changed != "" {
+			r.metrics.changed.Inc()
+			log.Error("txn_replayed_on_changed_rows", "statement", j.changed,
+				"hint", "other sessions changed its rows after its connection was lost; the transaction is fully committed, but verify that the result is correct")
+		}
+	case err == nil, canceled, errors.Is(err, errBusy):
+	case t.replayFailed:
+		r.metrics.failed()
+		log.Error("txn_replay_failed", "error", err, "attempts", t.attempts, "hint", "the record stays in _pelorus.redo until its statements succeed")
+	default:
+		r.metrics.failed()
+		log.Warn("txn_not_resolved_yet", "error", err, "attempts", t.attempts)
+	}
+}
+
+// replayError is a non-transient failure to replay a redo record.
+type replayError struct{ err error }
+
+func (e *replayError) Error() string { return e.err.Error() }
+func (e *replayError) Unwrap() error { return e.err }
+
+// run resolves the transaction. It returns an empty decision and no error if the transaction was already resolved.
+func (j *job) run(ctx context.Context) (redo.Decision, error) {
+	c, statements, err := j.lock(ctx)
+	var failed *replayError
+	if errors.As(err, &failed) {
+		return j.dropUnreadable(ctx, err)
+	}
+	if err != nil || c == nil {
+		return "", err
+	}
+	defer c.Close()
+	var v redo.Decision
+	if !j.opening {
+		// Query the decision first to avoid replaying an aborted transaction. If the coordinator is unreachable, replay anyway to lock the rows.
+		if v, err = j.r.resolveDecision(ctx, &j.header); err != nil {
+			if !j.r.acquireWaitSlot(j) {
+				return "", fmt.Errorf("the transaction's rows are not locked because %d others are already waiting for their coordinators: %w", maxWaiting, err)
+			}
+			j.r.cfg.Log.Info("txn_waits_for_coordinator", "txn", j.header.txnID, "coordinator", j.header.coordinator, "error", err)
+		}
+	}
+	if v != redo.Abort {
+		if j.changed, err = replay(ctx, c, statements); err != nil {
+			return v, err
+		}
+	}
+	j.markReady()
+	if v == "" {
+		if v, err = j.waitForDecision(ctx); err != nil {
+			return "", err
+		}
+	}
+	if v == redo.Commit {
+		return v, j.commit(ctx, c)
+	}
+	return v, j.drop(ctx, c)
+}
+
+// dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision is abort.
+func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, error) {
+	j.markReady() // there are no locks to wait for
+	v, err := j.r.resolveDecision(ctx, &j.header)
+	if err != nil || v != redo.Abort {
+		return v, errors.Join(cause, err)
+	}
+	c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, lockWaitSeconds*time.Second)
+	if err != nil {
+		return v, err
+	}
+	defer c.Close()
+	return v, j.drop(ctx, c)
+}
+
+// lock recreates the transaction's session, begins a transaction and locks the redo record. It returns a nil connection and no error if the record does not exist. During BeforeOpen it retries briefly, because a canceled replay may still hold the lock.
+func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*localTimeout)
+	defer cancel()
+	limit := time.Now().Add(busyTimeout)
+	for {
+		c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, lockWaitSeconds*time.Second)
+		if err != nil {
+			return nil, nil, err
+		}
+		statements, err := j.begin(ctx, c)
+		if err == nil && statements != nil {
+			return c, statements, nil
+		}
+		if errors.Is(err, errBusy) && j.header.age >= j.r.cfg.Timings.KillAfter {
+			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond), "conn", j.header.connID)
+			err = errors.Join(err, kill(ctx, c, j.header.connID))
+		}
+		_ = c.Close() // nothing was done on it
+		if !j.opening || !errors.Is(err, errBusy) || time.Now().After(limit) || !sleep(ctx, busyRetryDelay) {
+			return nil, nil, err
+		}
+	}
+}
+
+const (
+	// busyTimeout is how long a disconnected session may keep a record locked. The server normally notices the disconnect within milliseconds.
+	busyTimeout    = time.Second
+	busyRetryDelay = 20 * time.Millisecond
+)
+
+// errUnsigned means that the origin of a redo record cannot be verified. The record is replayed with application privileges once the server is writable.
+var errUnsigned = errors.New("the redo record has no valid gateway signature, so its replay is deferred until the server is writable")
+
+// verifySignature authenticates a redo record before it is replayed with DBA privileges.
+func (j *job) verifySignature(ctx context.Context, c *client.Conn) error {
+	rows, err := query(ctx, c, redo.SelectRecord(j.header.txnID))
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	h, r := &j.header, rows[0]
+	if !redo.VerifySignature(redo.Key(j.r.cfg.App.Password), h.txnID, h.participant, h.coordinator, r[0], r[1], []byte(r[2])) {
+		return errUnsigned
+	}
+	return nil
+}
+
+func (j *job) begin(ctx context.Context, c *client.Conn) ([]redo.Statement, error) {
+	if j.opening {
+		if err := j.verifySignature(ctx, c); err != nil {
+			j.unsigned = errors.Is(err, errUnsigned)
+			return nil, err
+		}
+	}
+	rows, err := query(ctx, c, redo.SelectReplaySettings(j.header.txnID))
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	db, settings := rows[0][0], rows[0][1]
+	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"}
+	if settings != "" {
+		setup = append(setup, settings)
+	}
+	setup = append(setup, fmt.Sprintf("SET SESSION innodb_lock_wait_timeout = %d", lockWaitSeconds))
+	for _, sql := range setup {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return nil, &replayError{fmt.Errorf("prepare the session of %s: %w", j.header.txnID, err)}
+		}
+	}
+	if db != "" {
+		if err := c.InitDB(ctx, db); err != nil {
+			return nil, &replayError{fmt.Errorf("use the database of %s: %w", j.header.txnID, err)}
+		}
+	}
+	if _, err := c.Exec(ctx, "START TRANSACTION"); err != nil {
+		return nil, fmt.Errorf("begin: %w", err)
+	}
+	rows, err = query(ctx, c, redo.LockRecord(j.header.txnID))
+	if n := errno(err); n == redo.NoWaitMySQL || n == redo.NoWaitMariaDB {
+		return nil, errBusy
+	}
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	statements, err := redo.Unpack([]byte(rows[0][2]))
+	if err != nil {
+		return nil, &replayError{fmt.Errorf("read the redo record of %s: %w", j.header.txnID, err)}
+	}
+	if statements == nil {
+		statements = []redo.Statement{}
+	}
+	return statements, nil
+}
+
+// transientErrnos lists the retryable errors: lock wait timeouts, deadlocks, and errors from a server that is being fenced or shut down.
+func transientErrnos() []uint16 {
+	return []uint16{errLockWait, errDeadlock, errReadOnly, errOffline, errShutdown, errKilled}
+}
+
+// replay executes the statements. changed describes the first one that affected a different number of rows than it did originally.
+func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (changed string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
+	defer cancel()
+	for i := range statements {
+		st := &statements[i]
+		for _, sql := range st.SetupSQL() {
+			if _, err := c.Exec(ctx, sql); err != nil {
+				return "", classifyReplayError(sql, err)
+			}
+		}
+		ok, err := c.Exec(ctx, string(st.SQL))
+		if err != nil {
+			return "", classifyReplayError(string(st.SQL), err)
+		}
+		if changed == "" && !st.MatchesReplay(ok.Affected, ok.Info) {
+			changed = fmt.Sprintf("%q affected %d rows instead of the original %d", abbreviate(string(st.SQL)), ok.Affected, st.Affected)
+		}
+	}
+	return changed, nil
+}
+
+// classifyReplayError wraps err in a replayError unless it is transient.
+func classifyReplayError(sql string, err error) error {
+	err = fmt.Errorf("replay %q: %w", abbreviate(sql), err)
+	if n := errno(err); n == 0 || slices.Contains(transientErrnos(), n) {
+		return err
+	}
+	return &replayError{err}
+}
+
+// abbreviate shortens a statement for logs and errors.
+func abbreviate(sql string) string {
+	const shown = 60
+	return sql[:min(len(sql), shown)]
+}
+
+// waitForDecision retries until the coordinator returns a decision.
+func (j *job) waitForDecision(ctx context.Context) (redo.Decision, error) {
+	for attempt := 1; ; attempt++ {
+		v, err := j.r.resolveDecision(ctx, &j.header)
+		if err == nil {
+			return v, nil
+		}
+		if attempt == 1 || attempt%10 == 0 {
+			j.r.cfg.Log.Warn("txn_waits_for_coordinator", "txn", j.header.txnID, "coordinator", j.header.coordinator, "attempt", attempt, "error", err)
+		}
+		j.r.metrics.failed()
+		if !sleep(ctx, retryDelay(attempt)) {
+			return "", ctx.Err()
+		}
+	}
+}
+
+// commit deletes the redo record and commits the replayed transaction. It does not start after Stop. If the semi-sync ACK times out, the commit continues on the server, and the presence of the record later shows the outcome.
+func (j *job) commit(ctx context.Context, c *client.Conn) error {
+	j.r.commits.RLock()
+	defer j.r.commits.RUnlock()
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	ok, err := c.Exec(ctx, redo.DeleteRecord(j.header.txnID))
+	if err != nil {
+		return fmt.Errorf("delete the redo record before the commit: %w", err)
+	}
+	if ok.Affected != 1 {
+		return fmt.Errorf("the redo record locked by this session no longer exists: %w", errBusy)
+	}
+	if _, err := c.Exec(ctx, "COMMIT"); err != nil {
+		return fmt.Errorf("commit: %w", err)
+	}
+	return nil
+}
+
+// drop rolls back the replay and deletes the redo record.
+func (j *job) drop(ctx context.Context, c *client.Conn) error {
+	j.r.commits.RLock()
+	defer j.r.commits.RUnlock()
+	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	for _, sql := range []string{"ROLLBACK", "SET autocommit = 1", redo.DeleteRecord(j.header.txnID)} {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("delete the redo record: %w", err)
+		}
+	}
+	return nil
+}

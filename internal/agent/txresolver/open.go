@@ -1,0 +1,95 @@
+package txresolver
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+// BeforeOpen takes the row locks of all unresolved transactions, by replaying them in transactions that stay open until their coordinators respond. The server must be fenced. It waits for neither coordinators nor semi-sync ACKs.
+//
+// If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still resolved later, but their rows are unprotected until then. Calling it again starts over.
+func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
+	for _, j := range r.cancelJobs(phaseOpening) {
+		select {
+		case <-j.done:
+		case <-ctx.Done():
+			return fmt.Errorf("cancel earlier cross-shard transaction recovery: %w", ctx.Err())
+		}
+	}
+	rows, err := r.listAsAdmin(ctx, db)
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	heads, err := parseHeaders(rows)
+	if err != nil {
+		return err
+	}
+	if err := disableSuperReadOnly(ctx, db); err != nil {
+		return err
+	}
+	unlocked := r.takeLocks(ctx, heads)
+	if unlocked > 0 && ctx.Err() != nil {
+		return fmt.Errorf("take the row locks of %d cross-shard transactions: %w", unlocked, ctx.Err())
+	}
+	if unlocked > 0 || len(heads) == maxHeaders {
+		r.cfg.Log.Error("opened_without_locks", "transactions", unlocked,
+			"hint", "other sessions may change the rows of these transactions before they are replayed")
+	}
+	r.cfg.Log.Info("redo_taken_over", "transactions", len(heads), "unlocked", unlocked)
+	return nil
+}
+
+// takeLocks starts a job for each record and returns how many did not get their locks in time.
+func (r *Resolver) takeLocks(ctx context.Context, heads []header) int {
+	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.OpenTimeout)
+	defer cancel()
+	unlocked := 0
+	jobs := make([]*job, 0, len(heads))
+	for _, h := range heads {
+		if j := r.startJob(h, true); j != nil {
+			jobs = append(jobs, j)
+		} else {
+			unlocked++
+		}
+	}
+	for _, j := range jobs {
+		select {
+		case <-j.ready:
+			if j.unsigned {
+				unlocked++
+			}
+		case <-ctx.Done():
+			unlocked++
+		}
+	}
+	return unlocked
+}
+
+func (r *Resolver) listAsAdmin(ctx context.Context, db *dba.DB) ([][]string, error) {
+	res, err := db.Query(ctx, redo.SelectHeaders(maxHeaders))
+	if err != nil {
+		return nil, fmt.Errorf("list redo records: %w", err)
+	}
+	rows := make([][]string, len(res.Rows))
+	for i := range res.Rows {
+		for k := range res.Rows[i] {
+			rows[i] = append(rows[i], res.Text(i, k))
+		}
+	}
+	return rows, nil
+}
+
+// disableSuperReadOnly allows the DBA account to write on MySQL. read_only stays on.
+func disableSuperReadOnly(ctx context.Context, db *dba.DB) error {
+	res, err := db.Query(ctx, "SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
+	if err == nil && res.Pairs()["super_read_only"] == "ON" {
+		err = db.Exec(ctx, "SET GLOBAL super_read_only = OFF")
+	}
+	if err != nil {
+		return fmt.Errorf("disable super_read_only: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/orchv1"
+)
+
+func (a *opsCommands) maintenanceCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd.AddCommand(a.maintenanceStart(), a.maintenanceEnd(), a.maintenanceList())
+	return cmd
+}
+
+func (a *opsCommands) maintenanceStart() *cobra.Command {
+	var where scopeFlags
+	var until, reason, owner string
+	var duration time.Duration
+	var freeze bool
+	cmd := &cobra.Command{
+		Use: "start [KEYSPACE[/SHARD]]", Short: "Start a maintenance window for the cluster, a keyspace or a shard",
+		Example: "  pelorus maintenance start commerce/-80 --for 2h --reason 'replacing disks'",
+		Args:    atMostOne("KEYSPACE[/SHARD]"),
+		Long:    "Start a maintenance window for the cluster, a keyspace or a shard.\n\nThe orchestrator makes no automatic repairs during the window, but it still fails\nover a dead primary unless --freeze is given. Operator commands are not affected.\n\nThe window starts immediately. Set its end with --for or --until, at most 30 days\nahead.",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			scope, err := where.scope(args)
+			if err != nil {
+				return err
+			}
+			req := &controlv1.StartMaintenanceRequest{Scope: scope, Freeze: &freeze, Owner: &owner, Reason: &reason}
+			switch {
+			case (until == "") == (duration == 0):
+				return Usagef("exactly one of --for and --until is required")
+			case duration != 0:
+				req.Duration = durationpb.New(duration)
+			default:
+				at, err := time.Parse(time.RFC3339, until)
+				if err != nil {
+					return Usagef("invalid --until %q: expected a time such as 2026-11-21T15:04:05Z", until)
+				}
+				req.Until = timestamppb.New(at)
+			}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.StartMaintenance, req)
+			if err != nil {
+				return err
+			}
+			w := res.GetWindow()
+			return a.PrintOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`", windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetId())
+		},
+	}
+	a.JSONFlag(cmd)
+	where.register(cmd)
+	cmd.Flags().DurationVar(&duration, "for", 0, "duration of the window, such as 2h")
+	cmd.Flags().StringVar(&until, "until", "", "end time of the window, such as 2026-11-21T15:04:05Z")
+	cmd.Flags().BoolVar(&freeze, "freeze", false, "also suspend automatic failover (a shard whose primary dies stays unavailable for writes)")
+	cmd.Flags().StringVar(&owner, "owner", CurrentUser(), "operator to contact about the window")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason for the window (required)")
+	return cmd
+}
+
+func windowKind(w *orchv1.Window) string {
+	if w.GetFreeze() {
+		return "freeze"
+	}
+	return "maintenance"
+}
+
+func (a *opsCommands) maintenanceEnd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "end ID", Short: "End a maintenance window or freeze early",
+		Example: "  pelorus maintenance end m3f9a1c",
+		Args:    ExactArgs("ID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(CurrentUser())}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.EndMaintenance, req)
+			if err != nil {
+				return err
+			}
+			return a.PrintOutcome(res, "%s of %s has ended", windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
+		},
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}
+
+func (a *opsCommands) maintenanceList() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "list", Short: "List active maintenance windows and freezes", Args: NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.PrintProto(&controlv1.GetPolicyResponse{Windows: res.GetWindows()})
+			}
+			var rows [][]string
+			for _, w := range res.GetWindows() {
+				rows = append(rows, []string{w.GetId(), formatScope(w.GetScope()), windowKind(w), FormatTime(w.GetFrom()), FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()})
+			}
+			return a.Table([]string{"ID", "SCOPE", "TYPE", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
+		},
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}

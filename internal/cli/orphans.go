@@ -1,0 +1,128 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+)
+
+// errOrphansFound gives `workflow doctor` a nonzero exit code for scripts.
+var errOrphansFound = errors.New("orphaned objects were found, or some shards could not be checked")
+
+func (a *opsCommands) workflowDoctor() *cobra.Command {
+	var fix bool
+	cmd := &cobra.Command{
+		Use: "doctor", Short: "Find orphaned streams, tables and write blocks left by workflows",
+		Example: "  pelorus workflow doctor --fix",
+		Args:    NoArgs,
+		Long:    "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if any orphan remains or a shard could not\nbe checked.",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.FindOrphans, &controlv1.FindOrphansRequest{Remove: &fix})
+			if err != nil {
+				return err
+			}
+			remaining := len(res.GetUnknown()) > 0
+			var rows [][]string
+			for _, l := range res.GetOrphans() {
+				action := l.GetHint()
+				switch {
+				case l.GetRemoved():
+					action = "removed"
+				case l.GetError() != "":
+					action = "not removed: " + l.GetError()
+				}
+				remaining = remaining || !l.GetRemoved()
+				rows = append(rows, []string{l.GetLocation(), l.GetKind(), l.GetDescription(), action})
+			}
+			switch {
+			case a.JSON:
+				err = a.PrintProto(res)
+			case len(rows) == 0 && !remaining:
+				fmt.Fprintln(a.Out, "no orphans found")
+			case len(rows) > 0:
+				err = a.Table([]string{"LOCATION", "KIND", "OBJECT", "ACTION"}, rows)
+			}
+			if !a.JSON {
+				for _, u := range res.GetUnknown() {
+					fmt.Fprintln(a.Out, "could not be checked: "+u)
+				}
+			}
+			if err == nil && remaining {
+				err = errOrphansFound
+			}
+			return err
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&fix, "fix", false, "remove the orphans that can be removed without data loss")
+	return cmd
+}
+
+func (a *opsCommands) streamCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd.AddCommand(a.streamList(), a.streamShow())
+	return cmd
+}
+
+func (a *opsCommands) streamList() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "list", Short: "List the streams of all workflows", Args: NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams, &controlv1.ListStreamsRequest{})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.PrintProto(res)
+			}
+			var rows [][]string
+			for _, s := range res.GetStreams() {
+				rows = append(rows, []string{s.GetWorkflow(), s.GetSource().GetShard(), streamState(s)})
+			}
+			return a.Table([]string{"WORKFLOW", "FROM", "STATE"}, rows)
+		},
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}
+
+func streamState(s *controlv1.WorkflowStream) string {
+	if s.GetStopped() {
+		return "stopped"
+	}
+	return formatStream(s.GetSource())
+}
+
+func (a *opsCommands) streamShow() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target", Args: ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams, &controlv1.ListStreamsRequest{Workflow: &args[0]})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.PrintProto(res)
+			}
+			for _, s := range res.GetStreams() {
+				fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(), streamState(s))
+				for _, t := range s.GetTargets() {
+					if t.GetError() != "" {
+						fmt.Fprintf(a.Out, "  to %s: unknown: %s\n", t.GetShard(), t.GetError())
+						continue
+					}
+					fmt.Fprintf(a.Out, "  to %s: at %.300s (epoch %d)\n", t.GetShard(), t.GetPosition(), t.GetEpoch())
+				}
+			}
+			if len(res.GetStreams()) == 0 {
+				fmt.Fprintln(a.Out, "no streams")
+			}
+			return nil
+		},
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}

@@ -1,0 +1,532 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+)
+
+func (a *opsCommands) reshardCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "reshard", Short: "Split or merge shards online", GroupID: GroupCluster, RunE: HelpOnly,
+		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target shards.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as KEYSPACE.NAME, with a NAME of your choice.\nSee docs/resharding.md for a walkthrough.",
+	}
+	cmd.AddCommand(a.reshardCreate())
+	cmd.AddCommand(a.migrationCommands()...)
+	return cmd
+}
+
+func (a *opsCommands) moveTablesCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: GroupCluster, RunE: HelpOnly,
+		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See docs/resharding.md for a walkthrough.",
+	}
+	cmd.AddCommand(a.moveTablesCreate())
+	cmd.AddCommand(a.migrationCommands()...)
+	return cmd
+}
+
+func (a *opsCommands) materializeCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: GroupCluster, RunE: HelpOnly,
+		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
+	}
+	cmd.AddCommand(a.materializeCreate(), a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardCancel())
+	return cmd
+}
+
+func (a *opsCommands) materializeCreate() *cobra.Command {
+	var source, query, into string
+	var copyOpts copyFlags
+	var opts operationFlags
+	cmd := &cobra.Command{
+		Use: "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE", Short: "Create a materialized table in KEYSPACE and keep it in sync",
+		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
+			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
+		Args: ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if source == "" || query == "" || into == "" {
+				return Usagef("--source, --query and --into are required")
+			}
+			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun, By: proto.String(CurrentUser()), NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
+			if err != nil {
+				return err
+			}
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().StringVar(&source, "source", "", "keyspace that the query reads from (required)")
+	cmd.Flags().StringVar(&query, "query", "", "SELECT statement on one source table, optionally with GROUP BY (required)")
+	cmd.Flags().StringVar(&into, "into", "", "name of the table to create for the result (required)")
+	copyOpts.registerThrottling(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
+	return cmd
+}
+
+// migrationCommands returns the subcommands shared by reshard and movetables.
+func (a *opsCommands) migrationCommands() []*cobra.Command {
+	return []*cobra.Command{a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardSwitch(), a.reshardReverse(), a.reshardComplete(), a.reshardCancel()}
+}
+
+// operationFlags holds the flags common to all workflow operations.
+type operationFlags struct{ dryRun, wait bool }
+
+func (w *operationFlags) register(cmd *cobra.Command, waitHelp string) {
+	cmd.Flags().BoolVar(&w.dryRun, "dry-run", false, "print the steps without making changes")
+	cmd.Flags().BoolVar(&w.wait, "wait", false, waitHelp)
+}
+
+// reportOperation reports on a submitted operation. It prints the steps of a dry run, waits for the result with --wait, and otherwise confirms that the operation has started.
+func (a *opsCommands) reportOperation(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step, activity string) error {
+	switch {
+	case opts.dryRun && a.JSON:
+		return a.PrintProto(res)
+	case opts.dryRun:
+		var rows [][]string
+		for _, s := range steps {
+			rows = append(rows, []string{s.GetName(), s.GetTarget(), s.GetDetail()})
+		}
+		err := a.Table([]string{"STEP", "TARGET", "DETAIL"}, rows)
+		fmt.Fprintln(a.Out, "\nnothing was changed")
+		return err
+	case opts.wait:
+		return a.waitAndPrint(cmd, w, w.GetOperation().GetCancels())
+	}
+	return a.PrintOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`", w.GetId(), activity, w.GetKind())
+}
+
+func (a *opsCommands) reshardCreate() *cobra.Command {
+	var sources, targets []string
+	var copyOpts copyFlags
+	var opts operationFlags
+	cmd := &cobra.Command{
+		Use: "create KEYSPACE.NAME --source-shards A,B --target-shards C,D", Short: "Start copying rows from the source shards to the target shards",
+		Example: "  pelorus reshard create commerce.split --source-shards=-80 --target-shards=-40,40-80",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(sources) == 0 || len(targets) == 0 {
+				return Usagef("--source-shards and --target-shards are required")
+			}
+			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
+			if err != nil {
+				return err
+			}
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "comma-separated serving shards to copy from (required)")
+	cmd.Flags().StringSliceVar(&targets, "target-shards", nil, "comma-separated non-serving shards to copy to, covering the same key range (required)")
+	copyOpts.register(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
+	return cmd
+}
+
+// reportCopy reports that a copy has started or, with --wait, waits until it is complete.
+func (a *opsCommands) reportCopy(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step) error {
+	if !opts.wait || opts.dryRun {
+		return a.reportOperation(cmd, opts, res, w, steps, "is starting the copy")
+	}
+	if err := a.waitAndPrint(cmd, w, false); err != nil {
+		return err
+	}
+	return a.awaitCopy(cmd, w.GetId())
+}
+
+func (a *opsCommands) moveTablesCreate() *cobra.Command {
+	var source string
+	var tables []string
+	var all bool
+	var copyOpts copyFlags
+	var opts operationFlags
+	cmd := &cobra.Command{
+		Use: "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables", Short: "Start copying tables from the source keyspace into KEYSPACE",
+		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case source == "":
+				return Usagef("--source is required")
+			case (len(tables) > 0) == all:
+				return Usagef("exactly one of --tables and --all-tables is required")
+			}
+			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
+			if err != nil {
+				return err
+			}
+			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().StringVar(&source, "source", "", "keyspace to move the tables from (required)")
+	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to move")
+	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source keyspace except sequence tables")
+	copyOpts.register(cmd)
+	opts.register(cmd, "wait until the initial copy is complete")
+	return cmd
+}
+
+// copyFlags holds the flags that control the copy phase.
+type copyFlags struct {
+	earlyIndexes, fullSpeed bool
+	priority                int32
+	onDDL                   onDDL
+}
+
+func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&c.fullSpeed, "full-speed", false, "disable throttling (the copy may slow down application queries)")
+	cmd.Flags().Int32Var(&c.priority, "priority", 0, "priority of the copy; lower-priority copies that use one of the same shards wait for it")
+}
+
+func (c *copyFlags) register(cmd *cobra.Command) {
+	c.registerThrottling(cmd)
+	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false, "maintain secondary indexes on the targets during the copy instead of building them afterward")
+	cmd.Flags().Var(&c.onDDL, "on-ddl", "action when a source table is altered: stop the stream (default), apply the DDL to the targets (implies --early-indexes), or ignore it")
+}
+
+// onDDL implements pflag.Value for --on-ddl.
+type onDDL struct{ value *reshardv1.OnDdl }
+
+func (*onDDL) Type() string { return "stop|apply|ignore" }
+
+func (o *onDDL) String() string {
+	if o.value == nil {
+		return ""
+	}
+	return strings.ToLower(strings.TrimPrefix(o.value.String(), "ON_DDL_"))
+}
+
+func (o *onDDL) Set(word string) error {
+	n := reshardv1.OnDdl_value["ON_DDL_"+strings.ToUpper(word)]
+	if n == 0 {
+		return errors.New("must be stop, apply or ignore")
+	}
+	o.value = reshardv1.OnDdl(n).Enum()
+	return nil
+}
+
+// streamPollInterval is the interval between polls of a workflow's streams.
+const streamPollInterval = 250 * time.Millisecond
+
+// awaitCopy displays progress until the copy phase is complete.
+func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
+	return a.watchStreams(cmd, id, func(res *controlv1.GetReshardResponse) (bool, error) {
+		if workflow.Final(res.GetWorkflow().GetState()) {
+			return false, errors.New("the workflow is " + workflow.StateName(res.GetWorkflow().GetState()))
+		}
+		for _, s := range res.GetStreams() {
+			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" {
+				return false, nil
+			}
+		}
+		return len(res.GetStreams()) > 0, nil
+	})
+}
+
+// watchStreams displays a workflow's streams until isDone returns true or an error.
+func (a *opsCommands) watchStreams(cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error)) error {
+	tick := time.NewTicker(streamPollInterval)
+	defer tick.Stop()
+	view := liveView{w: a.Err}
+	for {
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
+		switch {
+		case err == nil:
+			view.show(streamLines(res.GetStreams()), streamProgressKey(res.GetStreams()))
+			if done, err := isDone(res); done || err != nil {
+				return err
+			}
+		case cmd.Context().Err() == nil:
+			view.show([]string{FormatError(err)}, err.Error())
+		}
+		select {
+		case <-tick.C:
+		case <-cmd.Context().Done():
+			return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, cmd.Context().Err())
+		}
+	}
+}
+
+func (a *opsCommands) reshardShow() *cobra.Command {
+	var watch bool
+	cmd := &cobra.Command{
+		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams", Args: ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if watch {
+				return a.watchStreams(cmd, args[0], func(res *controlv1.GetReshardResponse) (bool, error) {
+					return workflow.Final(res.GetWorkflow().GetState()), nil
+				})
+			}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &args[0]})
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.PrintProto(res)
+			}
+			if err := a.printWorkflow(res.GetWorkflow()); err != nil {
+				return err
+			}
+			if len(res.GetStreams()) > 0 {
+				_, err = fmt.Fprintln(a.Out, "\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
+				return err
+			}
+			for _, d := range res.GetMovement().GetPendingCleanups() {
+				if len(d.GetIndex()) > 0 {
+					fmt.Fprintf(a.Out, "pending on %s/%s: its agent will build the missing indexes of the kept tables %v\n", d.GetKeyspace(), d.GetShard(), d.GetIndex())
+					continue
+				}
+				fmt.Fprintf(a.Out, "pending cleanup on %s/%s: its agent will drop or empty the tables %v\n", d.GetKeyspace(), d.GetShard(), slices.Concat(d.GetDrop(), d.GetEmpty()))
+			}
+			return nil
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh the stream progress until the workflow finishes")
+	return cmd
+}
+
+func (a *opsCommands) reshardPause() *cobra.Command {
+	var opts operationFlags
+	cmd := &cobra.Command{
+		Use: "pause KEYSPACE.NAME", Short: "Pause the streams, or the running operation at its next safe point",
+		Example: "  pelorus reshard pause commerce.split",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+			if err != nil {
+				return err
+			}
+			if !opts.wait || opts.dryRun {
+				return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is pausing")
+			}
+			w, err := a.followAndPrint(cmd, res.GetWorkflow())
+			if err != nil || w.GetState() == workflowv1.State_STATE_PAUSED { // paused is the requested state
+				return err
+			}
+			return outcomeError(w, false)
+		},
+	}
+	a.JSONFlag(cmd)
+	opts.register(cmd, "wait until the workflow is paused")
+	return cmd
+}
+
+func (a *opsCommands) reshardResume() *cobra.Command {
+	var policy onDDL
+	var opts operationFlags
+	cmd := &cobra.Command{
+		Use: "resume KEYSPACE.NAME", Short: "Resume a workflow that is paused or waiting for an operator",
+		Example: "  pelorus reshard resume commerce.split",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &controlv1.ResumeReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser()), Args: &reshardv1.ResumeArgs{OnDdl: policy.value}}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
+			if err != nil {
+				return err
+			}
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is resuming")
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().Var(&policy, "on-ddl", "change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
+	opts.register(cmd, "wait until the streams are running or the resumed operation has finished")
+	return cmd
+}
+
+func (a *opsCommands) reshardVerify() *cobra.Command {
+	var opts operationFlags
+	var every time.Duration
+	cmd := &cobra.Command{
+		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target", Args: ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
+	}
+	a.JSONFlag(cmd)
+	opts.register(cmd, "wait until the comparison has finished")
+	cmd.Flags().DurationVar(&every, "every", 0, "repeat the comparison after this interval until rows differ or the workflow finishes (implies --wait)")
+	return cmd
+}
+
+// verifyMigration compares the source and target of a migration, repeatedly if every is positive. The workflow is idle between rounds, so traffic can still be switched.
+func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
+	if every <= 0 || opts.dryRun {
+		return a.verifyOnce(cmd, id, opts)
+	}
+	for round := 0; ; round++ {
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
+		if err != nil {
+			return err
+		}
+		switch state := res.GetWorkflow().GetState(); {
+		case round > 0 && workflow.Final(state):
+			return nil
+		case round == 0 || state == workflowv1.State_STATE_RESTING:
+			if err := a.verifyRound(cmd, id); err != nil && (round == 0 || ExitCode(err) != ExitRefused) {
+				return err
+			}
+		}
+		select {
+		case <-time.After(every):
+		case <-cmd.Context().Done():
+			return cmd.Context().Err()
+		}
+	}
+}
+
+// verifyRound runs one round of a repeated comparison. Rows that changed too fast to compare are not an error, because a later round may cover them.
+func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
+	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, By: proto.String(CurrentUser())})
+	if err != nil {
+		return err
+	}
+	w, err := a.followAndPrint(cmd, res.GetWorkflow())
+	if err != nil {
+		return err
+	}
+	facts := workflow.Facts(w.GetFacts())
+	mismatched, _ := facts.Number(migrate.FactWrong)
+	if unstable, _ := facts.Number(migrate.FactUnverified); unstable > 0 && mismatched == 0 {
+		return nil
+	}
+	return outcomeError(w, false)
+}
+
+func (a *opsCommands) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
+	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+	if err != nil {
+		return err
+	}
+	return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is comparing source and target")
+}
+
+// switchFlags adds the flags shared by switch-traffic and reverse-traffic.
+func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.SwitchArgs {
+	var types []string
+	var lag time.Duration
+	var unverified, force bool
+	cmd.Flags().StringSliceVar(&types, "tablet-types", nil, "comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
+	cmd.Flags().DurationVar(&lag, "max-lag", migrate.DefaultLag, "maximum time the streams may take to catch up before writes are buffered for the cutover")
+	cmd.Flags().BoolVar(&unverified, "no-verify", false, "skip the row comparison before the switch (differences go undetected)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
+	opts.register(cmd, "wait until traffic has been switched")
+	return func() *reshardv1.SwitchArgs {
+		return &reshardv1.SwitchArgs{Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified, ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force)}
+	}
+}
+
+func (a *opsCommands) reshardSwitch() *cobra.Command {
+	var opts operationFlags
+	cmd := &cobra.Command{Use: "switch-traffic KEYSPACE.NAME", Short: "Switch reads and writes from the source shards to the target shards",
+		Example: "  pelorus reshard switch-traffic commerce.split --tablet-types replica,rdonly --wait\n" +
+			"  pelorus reshard switch-traffic commerce.split --wait",
+		Args: ExactArgs("KEYSPACE.NAME")}
+	args := switchFlags(cmd, &opts)
+	cmd.RunE = func(cmd *cobra.Command, names []string) error {
+		req := &controlv1.SwitchTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.SwitchTraffic, req)
+		if err != nil {
+			return err
+		}
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic to the target shards")
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}
+
+func (a *opsCommands) reshardReverse() *cobra.Command {
+	var opts operationFlags
+	cmd := &cobra.Command{Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the source shards",
+		Example: "  pelorus reshard reverse-traffic commerce.split --wait",
+		Args:    ExactArgs("KEYSPACE.NAME")}
+	args := switchFlags(cmd, &opts)
+	cmd.RunE = func(cmd *cobra.Command, names []string) error {
+		req := &controlv1.ReverseTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ReverseTraffic, req)
+		if err != nil {
+			return err
+		}
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic back to the source shards")
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}
+
+func (a *opsCommands) reshardComplete() *cobra.Command {
+	var opts operationFlags
+	var keep, rename, remove, force, rules bool
+	cmd := &cobra.Command{
+		Use: "complete KEYSPACE.NAME", Short: "Make the switch permanent and drop the source tables (irreversible)",
+		Example: "  pelorus reshard complete commerce.split --wait",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &controlv1.CompleteReshardRequest{Id: &args[0], Args: &reshardv1.CompleteArgs{
+				KeepData: FlagIfSet(cmd, "keep-data", keep), RemoveShards: FlagIfSet(cmd, "remove-shards", remove),
+				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force), KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+			if rename {
+				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
+			}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CompleteReshard, req)
+			if err != nil {
+				return err
+			}
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is completing")
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the source tables instead of dropping them")
+	cmd.Flags().BoolVar(&rename, "rename-tables", false, "rename the source tables to _NAME_old instead of dropping them")
+	cmd.Flags().BoolVar(&remove, "remove-shards", false, "stop the source shards' servers and remove the shards from the topology (reshard only)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep routing queries that name the source keyspace to the target (movetables only; default with --keep-data)")
+	opts.register(cmd, "wait until the workflow is complete")
+	return cmd
+}
+
+func (a *opsCommands) reshardCancel() *cobra.Command {
+	var opts operationFlags
+	var keep, force, rules bool
+	cmd := &cobra.Command{
+		Use: "cancel KEYSPACE.NAME", Short: "Roll back the workflow and remove the copied data from the targets",
+		Example: "  pelorus reshard cancel commerce.split --wait",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &controlv1.CancelReshardRequest{Id: &args[0], Args: &reshardv1.CancelArgs{
+				KeepData: FlagIfSet(cmd, "keep-data", keep), ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
+				KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CancelReshard, req)
+			if err != nil {
+				return err
+			}
+			if opts.wait && !opts.dryRun {
+				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
+			}
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is rolling back")
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the copied tables on the targets")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep the rules that route the tables to the source keyspace (movetables only)")
+	opts.register(cmd, "wait until the rollback has finished")
+	return cmd
+}

@@ -1,0 +1,124 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+)
+
+const (
+	// barWidth is the width of a progress bar in characters.
+	barWidth = 24
+	// plainStepPercent is the progress between two updates when the output is not a terminal.
+	plainStepPercent = 10
+)
+
+// streamLines formats one line per stream, plus one for the table that the stream is copying.
+func streamLines(streams []*controlv1.ShardStream) []string {
+	longest := 0
+	for _, s := range streams {
+		longest = max(longest, len(s.GetShard()))
+	}
+	var out []string
+	for _, s := range streams {
+		out = append(out, fmt.Sprintf("%-*s  %s", longest, s.GetShard(), formatStream(s)))
+		if st := s.GetStatus(); st.GetTable() != "" {
+			rows := st.GetTableRows()
+			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s", longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows, max(rows, st.GetTableTotalRows()), st.GetTable()))
+		}
+	}
+	return out
+}
+
+// formatStream describes the state of a stream.
+func formatStream(s *controlv1.ShardStream) string {
+	st := s.GetStatus()
+	switch {
+	case s.GetError() != "":
+		return "unknown: " + s.GetError()
+	case st.GetError() != "":
+		return "stalled: " + st.GetError()
+	case st == nil || st.Copied == nil:
+		return "starting"
+	case st.GetCopied() && st.GetWaitsFor() != "":
+		return "waiting for " + st.GetWaitsFor()
+	case st.GetCopied() && st.Lag == nil:
+		return fmt.Sprintf("replicating, %d changes so far", st.GetChanges())
+	case st.GetCopied():
+		return fmt.Sprintf("replicating, lag %s, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond), st.GetChanges())
+	case st.GetIndexing():
+		return progressBar(100) + fmt.Sprintf("  %d rows; building indexes on the targets", st.GetRows())
+	}
+	return formatCopyProgress(st)
+}
+
+func formatCopyProgress(st *tabletv1.StreamStatus) string {
+	total := max(st.GetTotalRows(), st.GetRows())
+	out := progressBar(copyPercent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
+	if st.Bytes != nil {
+		out += fmt.Sprintf(" (%.1f MB)", float64(st.GetBytes())/1e6)
+	}
+	if rate := st.GetRowsPerSecond(); rate >= 1 {
+		left := time.Duration(float64(total-st.GetRows()) / rate * float64(time.Second))
+		out += fmt.Sprintf(", %.0f/s, about %s left", rate, left.Round(time.Second))
+	}
+	if st.GetWaitsFor() != "" {
+		out += "; waiting for " + st.GetWaitsFor()
+	}
+	return out
+}
+
+// copyPercent returns the progress of a copy. It is capped at 99 because the total row count is an estimate.
+func copyPercent(st *tabletv1.StreamStatus) int {
+	return cappedPercent(st.GetRows(), st.GetTotalRows())
+}
+
+func cappedPercent(rows, total uint64) int { return int(min(99, 100*rows/max(1, rows, total))) }
+
+func progressBar(percent int) string {
+	full := barWidth * percent / 100
+	return fmt.Sprintf("[%s%s] %3d %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), percent)
+}
+
+// liveView displays changing lines. It redraws them in place on a terminal, and otherwise prints them again after each significant change.
+type liveView struct {
+	w       io.Writer
+	drawn   int
+	lastKey string
+}
+
+// show displays lines. If the output is not a terminal, it prints them only when key has changed.
+func (l *liveView) show(lines []string, key string) {
+	if !isTerminal(l.w) {
+		if key != l.lastKey {
+			l.lastKey = key
+			fmt.Fprintln(l.w, strings.Join(lines, "\n"))
+		}
+		return
+	}
+	columns, _ := terminalSize(l.w)
+	var b strings.Builder
+	if l.drawn > 0 {
+		fmt.Fprintf(&b, "\x1b[%dA", l.drawn)
+	}
+	for _, line := range lines {
+		b.WriteString("\r" + truncateLine(line, columns) + eraseLine + "\n")
+	}
+	b.WriteString(eraseBelow)
+	l.drawn = len(lines)
+	_, _ = io.WriteString(l.w, b.String()) // progress output is best effort
+}
+
+// streamProgressKey returns a string that changes whenever a stream changes state or advances by plainStepPercent.
+func streamProgressKey(streams []*controlv1.ShardStream) string {
+	var b strings.Builder
+	for _, s := range streams {
+		st := s.GetStatus()
+		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(), copyPercent(st)/plainStepPercent, st.GetWaitsFor())
+	}
+	return b.String()
+}

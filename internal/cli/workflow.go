@@ -1,0 +1,324 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/migrate/verify"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+)
+
+// longPollTimeout is how long one call waits for a workflow to change. pollRetryDelay is the delay after a failed call.
+const (
+	longPollTimeout = 20 * time.Second
+	pollRetryDelay  = time.Second
+)
+
+func (a *opsCommands) workflowCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(), a.workflowDoctor())
+	return cmd
+}
+
+func (a *opsCommands) workflowList() *cobra.Command {
+	var keyspace, kind string
+	var all bool
+	cmd := &cobra.Command{
+		Use: "list", Short: "List workflows, newest first", Args: NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			req := &controlv1.ListWorkflowsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Kind: FlagIfSet(cmd, "kind", kind), Finished: &all}
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ListWorkflows, req)
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.PrintProto(res)
+			}
+			var rows [][]string
+			for _, w := range res.GetWorkflows() {
+				rows = append(rows, []string{
+					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(), FormatTime(w.GetCreatedAt()), workflowReason(w),
+				})
+			}
+			return a.Table([]string{"WORKFLOW", "KIND", "STATE", "STAGE", "OPERATION", "CREATED", "REASON"}, rows)
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the workflows of this keyspace")
+	cmd.Flags().StringVar(&kind, "kind", "", "list only workflows of this kind, such as planned_reparent")
+	cmd.Flags().BoolVar(&all, "all", false, "include finished workflows")
+	return cmd
+}
+
+// workflowReason returns the reason why a workflow is waiting, was declined or has failed.
+func workflowReason(w *workflowv1.Workflow) string {
+	switch {
+	case w.GetWaitingFor() != "":
+		return w.GetWaitingFor()
+	case w.GetState() == workflowv1.State_STATE_DECLINED:
+		return w.GetEvidence().GetDecision()
+	}
+	return w.GetOperation().GetError()
+}
+
+func (a *opsCommands) workflowShow() *cobra.Command {
+	var wait bool
+	cmd := &cobra.Command{
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence", Args: ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &args[0]})
+			if err != nil {
+				return err
+			}
+			w := res.GetWorkflow()
+			if wait {
+				if w, err = a.follow(cmd, w); err != nil {
+					return err
+				}
+			}
+			if a.JSON {
+				return a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
+			}
+			return a.printWorkflow(w)
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
+	return cmd
+}
+
+func (a *opsCommands) workflowPause() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "pause KEYSPACE.NAME", Short: "Pause a workflow at its next safe point",
+		Example: "  pelorus workflow pause commerce.split",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: &args[0]})
+			if err != nil {
+				return err
+			}
+			if res.GetWorkflow().GetState() == workflowv1.State_STATE_PAUSED {
+				return a.PrintOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`", args[0], args[0])
+			}
+			return a.PrintOutcome(res, "workflow %s will pause at its next safe point", args[0])
+		},
+	}
+	a.JSONFlag(cmd)
+	return cmd
+}
+
+func (a *opsCommands) workflowResume() *cobra.Command {
+	var wait bool
+	cmd := &cobra.Command{
+		Use: "resume KEYSPACE.NAME", Short: "Resume a paused or waiting workflow, or retry its current step now",
+		Example: "  pelorus workflow resume commerce.split",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: &args[0]})
+			if err != nil {
+				return err
+			}
+			if wait {
+				return a.waitAndPrint(cmd, res.GetWorkflow(), false)
+			}
+			return a.PrintOutcome(res, "workflow %s resumed", args[0])
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
+	return cmd
+}
+
+func (a *opsCommands) workflowCancel() *cobra.Command {
+	var wait bool
+	cmd := &cobra.Command{
+		Use: "cancel KEYSPACE.NAME", Short: "Cancel a workflow and roll back its changes",
+		Example: "  pelorus workflow cancel commerce.split --wait",
+		Args:    ExactArgs("KEYSPACE.NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			by := CurrentUser()
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
+			if err != nil {
+				return err
+			}
+			if wait {
+				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
+			}
+			if workflow.Final(res.GetWorkflow().GetState()) {
+				return a.PrintOutcome(res, "workflow %s is %s", args[0], workflow.StateName(res.GetWorkflow().GetState()))
+			}
+			return a.PrintOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`", args[0], args[0])
+		},
+	}
+	a.JSONFlag(cmd)
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the rollback has finished")
+	return cmd
+}
+
+// waitAndPrint is like followAndPrint but returns an error if the requested operation did not succeed.
+func (a *opsCommands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
+	w, err := a.followAndPrint(cmd, w)
+	if err != nil {
+		return err
+	}
+	return outcomeError(w, cancel)
+}
+
+// followAndPrint waits until the workflow has no runnable step, then prints and returns it.
+func (a *opsCommands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+	w, err := a.follow(cmd, w)
+	if err != nil {
+		return nil, err
+	}
+	if a.JSON {
+		return w, a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
+	}
+	return w, a.printWorkflow(w)
+}
+
+// outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set, did not succeed.
+func outcomeError(w *workflowv1.Workflow, cancel bool) error {
+	switch s := w.GetState(); {
+	case s == workflowv1.State_STATE_WAITING, s == workflowv1.State_STATE_PAUSED:
+		return &CodedError{Code: ExitRefused, Err: fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w))}
+	case !cancel && w.GetOperation().GetBack(), s == workflowv1.State_STATE_FAILED && !cancel:
+		return fmt.Errorf("workflow %s: %s was rolled back: %s", w.GetId(), w.GetOperation().GetName(), workflowReason(w))
+	}
+	return nil
+}
+
+// follow waits until the workflow has no runnable step and prints progress to stderr. It retries while the control node is unreachable. It returns early on an interrupt or after an explicit --timeout; the workflow continues in both cases.
+func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+	ctx := cmd.Context()
+	if cmd.Flags().Changed("timeout") {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, a.Timeout)
+		defer cancel()
+	}
+	lastLine := ""
+	for {
+		if line := progressLine(w); line != lastLine {
+			lastLine = line
+			fmt.Fprintln(a.Err, line)
+		}
+		if workflow.Next(w).Type == workflow.Nothing {
+			return w, nil
+		}
+		req := &controlv1.GetWorkflowRequest{Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout)}
+		res, err := Call(ctx, a.Console, a.Control().Workflows.GetWorkflow, req)
+		switch {
+		case ctx.Err() != nil:
+			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", w.GetId(), errors.Join(ctx.Err(), err))
+		case err == nil:
+			w = res.GetWorkflow()
+			continue
+		}
+		fmt.Fprintln(a.Err, FormatError(err))
+		select {
+		case <-ctx.Done():
+		case <-time.After(pollRetryDelay):
+		}
+	}
+}
+
+// progressLine formats a workflow's state and current step as one line.
+func progressLine(w *workflowv1.Workflow) string {
+	next, steps := workflow.Next(w), w.GetOperation().GetSteps()
+	line := w.GetId() + ": " + workflow.StateName(w.GetState())
+	if next.Type != workflow.ToPerform || next.Run.Step >= len(steps) {
+		return line
+	}
+	s := steps[next.Run.Step]
+	line += fmt.Sprintf(", step %d of %d, %s: %s", next.Run.Step+1, len(steps), s.GetName(), s.GetChanges())
+	if s.GetFailures() > 0 {
+		line += fmt.Sprintf(" (attempt %d; %s)", s.GetAttempts(), s.GetLastError())
+	}
+	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok {
+		line += fmt.Sprintf("; %d rows so far", n)
+	}
+	return line
+}
+
+// printWorkflow prints a workflow in human-readable form.
+func (a *opsCommands) printWorkflow(w *workflowv1.Workflow) error {
+	op := w.GetOperation()
+	a.printField("workflow", w.GetId())
+	a.printField("kind", w.GetKind())
+	a.printField("title", w.GetTitle())
+	a.printField("state", workflow.StateName(w.GetState()))
+	a.printField("stage", w.GetStage())
+	a.printField("operation", op.GetName())
+	a.printField("reason", workflowReason(w))
+	a.printField("claims", strings.Join(w.GetClaims(), ", "))
+	a.printField("owner", w.GetOwner().GetName())
+	a.printField("created", timeAndActor(FormatTime(w.GetCreatedAt()), w.GetCreatedBy()))
+	a.printField("updated", FormatTime(w.GetUpdatedAt()))
+	if step, why, past := workflow.PastPointOfNoReturn(w); past && !workflow.Final(w.GetState()) {
+		a.printField("no rollback", fmt.Sprintf("%s: %s", step, why))
+	}
+	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
+		fmt.Fprintln(a.Out)
+		if err := a.Table([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows); err != nil {
+			return err
+		}
+	}
+	return a.printEvidence(w.GetEvidence())
+}
+
+func timeAndActor(when, by string) string {
+	if by == "" {
+		return when
+	}
+	return when + " by " + by
+}
+
+// stepRows returns one table row per step, each followed by rows for its per-target results.
+func stepRows(steps []*workflowv1.Step) [][]string {
+	var rows [][]string
+	for _, s := range steps {
+		failure := ""
+		if s.GetFailures() > 0 {
+			failure = s.GetLastError()
+		}
+		rows = append(rows, []string{
+			s.GetName(), FormatEnum(s.GetState().String(), "STEP_STATE_"), strconv.FormatUint(uint64(s.GetAttempts()), 10), FormatDuration(s.GetTook()), s.GetChanges(), failure,
+		})
+		for _, p := range s.GetParts() {
+			rows = append(rows, []string{"  " + p.GetTarget(), "", "", FormatDuration(p.GetTook()), p.GetDetail(), p.GetError()})
+		}
+	}
+	return rows
+}
+
+// printEvidence prints the evidence on which a recovery decision was based.
+func (a *opsCommands) printEvidence(e *workflowv1.Evidence) error {
+	if e == nil {
+		return nil
+	}
+	fmt.Fprintf(a.Out, "\n%s of %s: %s\n", e.GetProblem(), e.GetScope(), e.GetDecision())
+	var rows [][]string
+	for _, o := range e.GetObservations() {
+		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), FormatTimeOfDay(o.GetAt())})
+	}
+	for _, u := range e.GetUnknown() {
+		rows = append(rows, []string{u, "unknown", "", ""})
+	}
+	if len(rows) > 0 {
+		if err := a.Table([]string{"FACT", "VALUE", "SOURCE", "AT"}, rows); err != nil {
+			return err
+		}
+	}
+	for _, alt := range e.GetAlternatives() {
+		fmt.Fprintf(a.Out, "rejected alternative: %s: %s\n", alt.GetWhat(), alt.GetWhyNot())
+	}
+	return nil
+}

@@ -1,0 +1,150 @@
+// Package doctor implements the checks of `pelorus doctor`. It examines the status of keyspaces, shards and tablets and reports each problem with a severity and a suggested fix. It also reports version skew, the next upgrade steps, and the analyses that lack facts from some agents.
+//
+// The package does no I/O and is purely advisory. It does not influence the orchestrator and only relays the orchestrator's decisions.
+package doctor
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/decision"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/topo"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// Findings collects the results of the checks.
+type Findings struct {
+	List []*controlv1.Finding
+}
+
+// Add adds a finding. scope names the affected object, and hint tells the operator what to do.
+func (f *Findings) Add(severity controlv1.Severity, code, scope, message, hint string) {
+	f.List = append(f.List, &controlv1.Finding{
+		Severity: severity.Enum(), Code: &code, Scope: &scope, Message: &message, Cure: proto.String(hint),
+	})
+}
+
+// Finding severities.
+const (
+	Info    = controlv1.Severity_SEVERITY_INFO
+	Warning = controlv1.Severity_SEVERITY_WARNING
+	Failure = controlv1.Severity_SEVERITY_ERROR
+)
+
+// CheckKeyspace checks that a keyspace has a record and that its serving shards cover the whole key range.
+func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
+	if ks.GetKeyspace() == nil {
+		f.Add(Failure, "keyspace_without_record", ks.GetName(), "tablets have registered in a keyspace that does not exist", "create the keyspace, or stop these tablets")
+	}
+	var serving []string
+	for _, shard := range ks.GetShards() {
+		if shard.GetShard().GetServing() {
+			serving = append(serving, shard.GetName())
+		}
+	}
+	if problem := partitionProblem(serving); problem != "" {
+		f.Add(Failure, "serving_shards", ks.GetName(), problem, "correct the set of serving shards with pelorus shard set")
+	}
+}
+
+// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range. It returns "" if every keyspace ID belongs to exactly one shard.
+func partitionProblem(serving []string) string {
+	if len(serving) == 0 {
+		return "no shard is serving"
+	}
+	var reached []byte
+	for i, name := range serving {
+		start, end, err := topo.ShardBounds(name)
+		if err != nil {
+			return err.Error()
+		}
+		if string(start) != string(reached) {
+			return fmt.Sprintf("the key ranges have a gap or an overlap before shard %s", name)
+		}
+		if reached = end; len(end) == 0 && i < len(serving)-1 {
+			return fmt.Sprintf("shard %s overlaps shard %s", name, serving[i+1])
+		}
+	}
+	if len(reached) > 0 {
+		return fmt.Sprintf("no shard serves the key range %x-", reached)
+	}
+	return ""
+}
+
+// CheckShard checks that a shard has a record, a working primary and a replica to fail over to.
+func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
+	scope := shard.GetKeyspace() + "/" + shard.GetName()
+	rec := shard.GetShard()
+	switch {
+	case rec == nil:
+		f.Add(Failure, "shard_without_record", scope, "tablets have registered in a shard that does not exist", "create it: pelorus shard create "+scope)
+	case rec.GetTerm() == 0:
+		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet", "elect the first primary: pelorus shard init "+scope)
+	case shard.GetHealth() == controlv1.Health_HEALTH_DOWN:
+		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "), "see the tablet findings below; to replace a dead primary, run: pelorus reparent emergency "+scope)
+	case shard.GetHealth() == controlv1.Health_HEALTH_UNKNOWN:
+		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "), "restart the primary's agent; this does not affect its MySQL server")
+	}
+	replicas := 0
+	for _, t := range shard.GetTablets() {
+		if t.GetTablet().GetAlias() != rec.GetPrimary() && t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
+			replicas++
+		}
+	}
+	if rec.GetTerm() > 0 && replicas == 0 {
+		f.Add(Warning, "shard_without_replica", scope, "the shard has no replica to fail over to", "add a tablet of type replica")
+	}
+}
+
+// AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes whether that action will start. It adds an unclear finding only if the primary may be dead.
+func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
+	for _, d := range list {
+		if d.Status == analysis.Unclear && d.Decision.BlockedBy != recovery.ByMissingFacts || d.Action == analysis.NoRecovery {
+			continue
+		}
+		severity, scope := Warning, shard
+		if d.Scope == analysis.TabletScope {
+			scope = d.Tablet
+		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unclear {
+			severity = Failure
+		}
+		action := fmt.Sprintf("%s starts automatically", d.Action)
+		if !d.Decision.Run {
+			action = fmt.Sprintf("%s not started: %s", d.Action, d.Decision.Reason)
+		}
+		f.Add(severity, string(d.Code), scope, d.Description, action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
+	}
+}
+
+// CheckTablet checks a tablet's health, free disk space and clock.
+func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
+	alias := t.GetTablet().GetAlias()
+	switch t.GetHealth() {
+	case controlv1.Health_HEALTH_DOWN:
+		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "), "check the server's error log, then start it: pelorus tablet start "+alias)
+	case controlv1.Health_HEALTH_DEGRADED:
+		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "), "for details, run: pelorus tablet status "+alias)
+	case controlv1.Health_HEALTH_UNKNOWN:
+		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "), "restart the tablet's agent; this does not affect its MySQL server")
+	}
+	st := t.GetStatus()
+	if t.GetStale() || st == nil {
+		return
+	}
+	server := st.GetServer()
+	if server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil && analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
+		free := float64(server.GetDiskFreeBytes())
+		f.Add(Warning, string(analysis.DiskLow), alias,
+			fmt.Sprintf("only %.1f%% of the disk is free (%.1f GiB)", 100*free/float64(server.GetDiskTotalBytes()), free/(1<<30)), "free up disk space: a server with a full disk cannot commit")
+	}
+	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil && analysis.ClockSkewed(taken.AsTime(), received.AsTime()) {
+		skew := received.AsTime().Sub(taken.AsTime()).Abs()
+		f.Add(Warning, string(analysis.ClockSkew), alias, fmt.Sprintf("the tablet's clock differs from this control node's by %s", skew.Round(time.Second)), "synchronize the clocks")
+	}
+}

@@ -1,0 +1,97 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/migrate/orphans"
+	"github.com/pelorusdb/pelorus/internal/move"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+)
+
+// ListStreams implements the API.
+func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {
+	list, err := s.Migrate.Topo.Movements(ctx)
+	if id := req.Msg.GetWorkflow(); id != "" && err == nil {
+		if _, err = s.migrationWorkflow(ctx, id); err != nil {
+			return nil, err
+		}
+	}
+	out := &controlv1.ListStreamsResponse{}
+	for _, m := range list {
+		selected := req.Msg.GetWorkflow() == m.GetWorkflow()
+		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || req.Msg.GetWorkflow() != "" && !selected {
+			continue
+		}
+		for i, e := range m.GetSources() {
+			stream := &controlv1.WorkflowStream{Workflow: m.Workflow, Source: s.sourceStream(ctx, m, e), Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING)}
+			if selected {
+				targets, err := move.TargetsOf(m, i)
+				if err != nil {
+					return nil, err
+				}
+				for _, t := range targets {
+					stream.Targets = append(stream.Targets, s.targetStream(ctx, m.GetTargets()[t], move.StreamID(m, i)))
+				}
+			}
+			out.Streams = append(out.Streams, stream)
+		}
+	}
+	return respond(out, err)
+}
+
+// targetStream returns the stream position stored on a target shard, or the reason why it is unavailable.
+func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
+	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
+	err := func() error {
+		p, err := migrate.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
+		if err != nil {
+			return err
+		}
+		conn, err := migrate.Dial(ctx, p.Tablet, s.Migrate.Login)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
+		if err != nil {
+			return err
+		}
+		if len(rows) != 1 {
+			return fmt.Errorf("the target has no record of stream %s", id)
+		}
+		epoch, err := strconv.ParseUint(rows[0][0].String(), 10, 64)
+		out.Epoch, out.Position = &epoch, proto.String(rows[0][1].String())
+		return err
+	}()
+	if err != nil {
+		out.Error = proto.String(err.Error())
+	}
+	return out
+}
+
+// FindOrphans implements the API.
+func (s ReshardService) FindOrphans(ctx context.Context, req *connect.Request[controlv1.FindOrphansRequest]) (*connect.Response[controlv1.FindOrphansResponse], error) {
+	found, unknown, err := orphans.Find(ctx, s.Migrate)
+	if err != nil {
+		return nil, err
+	}
+	out := &controlv1.FindOrphansResponse{Unknown: unknown}
+	for _, l := range found {
+		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint}
+		if req.Msg.GetRemove() && l.Remove != nil {
+			err := l.Remove(ctx)
+			if msg.Removed = proto.Bool(err == nil); err != nil {
+				msg.Error = proto.String(err.Error())
+			}
+		}
+		out.Orphans = append(out.Orphans, msg)
+	}
+	return respond(out, nil)
+}

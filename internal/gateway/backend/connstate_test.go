@@ -1,0 +1,307 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+type allowAll struct{}
+
+func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, true }
+
+// fakeServer responds with OK by default. A statement that contains "fail" gets error 1146, or error N for "fail(N)". A statement that contains "silence" gets no response. IS_USED_LOCK queries report that the session holds the locks in f.locks.
+type fakeServer struct {
+	lis        net.Listener
+	unanswered chan struct{} // signaled for each statement that gets no response
+
+	mu       sync.Mutex
+	locks    []string // as SQL
+	received []string // all statements
+}
+
+func newFake(t *testing.T) *fakeServer {
+	t.Helper()
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := &fakeServer{lis: lis, unanswered: make(chan struct{}, 1)}
+	go func() {
+		for id := uint32(1); ; id++ {
+			nc, err := lis.Accept()
+			if err != nil {
+				return
+			}
+			go f.serve(nc, id)
+		}
+	}()
+	t.Cleanup(func() { _ = lis.Close() }) // it may be closed already
+	return f
+}
+
+func (f *fakeServer) serve(nc net.Conn, id uint32) {
+	defer nc.Close()
+	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, &wire.ServerConfig{
+		Version: "9.7.4", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{},
+		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions,
+	})
+	for err == nil {
+		var p []byte
+		if p, _, err = c.ReadCommand(); err != nil || p[0] == wire.ComQuit {
+			break
+		}
+		packets := [][]byte{wire.AppendOK(nil, wire.OK{Status: wire.StatusAutocommit, Affected: 1}, login.Caps, false)}
+		sql := string(p[1:])
+		f.mu.Lock()
+		f.received = append(f.received, sql)
+		f.mu.Unlock()
+		switch {
+		case strings.Contains(sql, "silence"):
+			f.unanswered <- struct{}{}
+			continue
+		case strings.Contains(sql, "fail"):
+			errno := uint16(1146)
+			if _, given, ok := strings.Cut(sql, "fail("); ok {
+				_, _ = fmt.Sscan(given, &errno) // defaults to 1146
+			}
+			packets = [][]byte{wire.AppendErr(nil, &wire.MySQLError{Errno: errno, State: "HY000", Message: "it fails"})}
+		case strings.Contains(sql, "IS_USED_LOCK"):
+			packets = f.usedLockResult(sql, login.Caps)
+		}
+		for _, p := range packets {
+			err = errors.Join(err, c.WritePacket(p))
+		}
+		err = errors.Join(err, c.Flush())
+	}
+}
+
+func (f *fakeServer) usedLockResult(sql string, caps wire.Capability) [][]byte {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	asked := strings.Split(sql, ", ")
+	packets := [][]byte{{byte(len(asked))}}
+	var row []byte
+	for _, q := range asked {
+		packets = append(packets, wire.AppendColumn(nil, &wire.Column{Name: "c", Charset: 63, Type: wire.TypeLongLong}, caps))
+		has := slices.ContainsFunc(f.locks, func(name string) bool { return strings.Contains(q, "("+name+")") })
+		row = append(row, 1, map[bool]byte{true: '1', false: '0'}[has])
+	}
+	eof := wire.AppendEOF(nil, 0, wire.StatusAutocommit)
+	return append(packets, eof, row, eof)
+}
+
+func (f *fakeServer) setLocks(locks ...string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.locks = locks
+}
+
+// newTwoShardBackend returns an autocommit backend with a connection to each of two shards, a statement on it, and the shards.
+func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*discovery.Shard) {
+	t.Helper()
+	servers := pool.New(pool.Config{Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: 5 * time.Second}, Max: 9})
+	t.Cleanup(servers.Close)
+	ks := &discovery.Keyspace{Name: "k"}
+	ks.Shards = []*discovery.Shard{{Name: "-80", Keyspace: ks}, {Name: "80-", Keyspace: ks}}
+	b := New(t.Context(), &Config{MaxRedoBytes: 1 << 20, Log: slog.New(slog.DiscardHandler)}, 1, &route.Scope{})
+	b.Reset()
+	b.ReserveConn()
+	for _, sh := range ks.Shards {
+		c, err := servers.Get(t.Context(), 0, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.Tx.shardSessions = append(b.Tx.shardSessions, &ShardSession{shard: sh, server: servers, Conn: c})
+	}
+	return b, b.Statement(&discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"k": ks}}), ks.Shards
+}
+
+// An autocommitted write is not part of the next transaction on its connection.
+func TestAutocommitWriteIsNotReplayed(t *testing.T) {
+	b, r, shards := newTwoShardBackend(t, newFake(t))
+	r.plan = &plan.Plan{Class: plan.Write, ReplayUnsafeReason: "LIMIT"}
+	for _, sh := range shards {
+		rows, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: sh.Name}, exec.Query{SQL: []byte("UPDATE t SET v = 1 LIMIT 1"), Write: true})
+		if err == nil {
+			err = rows.Close()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, p := range b.Tx.shardSessions {
+		if p.wrote || len(p.redo) > 0 || p.unsafeReason != "" || b.Tx.redoBytes != 0 {
+			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q, %d bytes", p.shard.Name, p.wrote, len(p.redo), p.unsafeReason, b.Tx.redoBytes)
+		}
+	}
+}
+
+// Writes made by a procedure before it failed would be lost with the server, so the commit must treat the shard as written.
+func TestFailedProcedureCountsAsWrite(t *testing.T) {
+	b, r, _ := newTwoShardBackend(t, newFake(t))
+	b.Tx.explicit = true
+	r.plan = &plan.Plan{Class: plan.Other}
+	if _, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: "-80"}, exec.Query{SQL: []byte("CALL fail()"), Write: true}); err == nil {
+		t.Fatal("the call succeeded")
+	}
+	if p := b.Tx.shardSessions[0]; !p.wrote || p.unsafeReason == "" {
+		t.Errorf("wrote %v, unsafe reason %q", p.wrote, p.unsafeReason)
+	}
+}
+
+// A failed procedure may have begun a transaction. It must be rolled back so that its locks do not block other clients, whether or not the connection is reserved.
+func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
+	const readOnly = 1836 // closes the connection unless it is reserved
+	for _, c := range []struct {
+		reserved     bool
+		errno        int
+		wantRollback bool
+	}{{true, 1146, true}, {false, 1146, true}, {true, errnoDeadlock, true}, {false, errnoDeadlock, true}, {true, readOnly, true}, {false, readOnly, false}} {
+		f := newFake(t)
+		b, r, _ := newTwoShardBackend(t, f)
+		reserved := b.Tx.shardSessions[0]
+		reserved.namedLocks = []string{"'job'"}
+		r.plan = &plan.Plan{Class: plan.Other}
+		ref, call := exec.ShardRef{Keyspace: "k", Shard: map[bool]string{true: "-80", false: "80-"}[c.reserved]}, fmt.Sprintf("CALL fail(%d)", c.errno)
+		if _, err := r.Query(t.Context(), ref, exec.Query{SQL: []byte(call), Write: true}); err == nil {
+			t.Fatal("the call succeeded")
+		}
+		b.RollbackIfAborted()
+		f.mu.Lock()
+		want := []string{call, "ROLLBACK"}
+		if !c.wantRollback {
+			want = want[:1]
+		}
+		if !slices.Equal(f.received, want) {
+			t.Errorf("%+v: servers received %q, want %q", c, f.received, want)
+		}
+		f.mu.Unlock()
+		if !slices.Equal(b.Tx.shardSessions, []*ShardSession{reserved}) || reserved.mayBeInTxn() {
+			t.Errorf("%+v: %d connections reserved, transaction open: %v", c, len(b.Tx.shardSessions), reserved.mayBeInTxn())
+		}
+	}
+}
+
+// A session reserves exactly the connections that hold its locks.
+func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
+	f := newFake(t)
+	b, _, shards := newTwoShardBackend(t, f)
+	run := func(sql string, locks rewrite.Locks) {
+		t.Helper()
+		b.ReserveConn()
+		_, err := b.LockingStatement(nil, locks).WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true}, nil, func(_ context.Context, c *pool.Conn) (wire.OK, error) {
+			return c.Exec(t.Context(), sql)
+		})
+		if (err != nil) != strings.Contains(sql, "fail") {
+			t.Fatalf("%s: %v", sql, err)
+		}
+		b.ReleaseIdleConns()
+	}
+	expectReserved := func(what string, want ...*ShardSession) {
+		t.Helper()
+		if !slices.Equal(b.Tx.shardSessions, want) || b.Tx.reserved != (len(want) > 0) {
+			t.Errorf("%s: %d connections are kept, want %d; reserved %v", what, len(b.Tx.shardSessions), len(want), b.Tx.reserved)
+		}
+	}
+	first := b.Tx.shardSessions[0]
+	f.setLocks("'job'")
+	run("SELECT GET_LOCK('job', 0)", rewrite.AcquiresLock)
+	expectReserved("a lock", first)
+	run("SELECT RELEASE_LOCK('other')", rewrite.ReleasesLock)
+	expectReserved("after releasing a different lock", first)
+	if err := b.LockTables(shards[:1], "LOCK TABLES t WRITE"); err != nil || !first.tableLocks {
+		t.Errorf("LOCK TABLES: %v", err)
+	}
+	if err := b.UnlockTables(); err != nil || b.Tx.Locked() {
+		t.Errorf("UNLOCK TABLES: %v", err)
+	}
+	expectReserved("UNLOCK TABLES", first)
+	if err := b.LockTables(shards[:1], "LOCK TABLES fail WRITE"); err == nil || b.Tx.Locked() {
+		t.Errorf("LOCK TABLES of a table that does not exist: %v", err)
+	}
+	expectReserved("LOCK TABLES failed", first)
+	f.setLocks()
+	run("SELECT RELEASE_LOCK('job')", rewrite.ReleasesLock)
+	expectReserved("released")
+}
+
+func TestLockNames(t *testing.T) {
+	for sql, want := range map[string]string{
+		"SELECT GET_LOCK('a', 0), GET_LOCK(('b'), 1)": "'a' ('b')",
+		"SELECT GET_LOCK(CONCAT('a', 'b'), 0)":        "CONCAT('a', 'b')",
+		"SELECT GET_LOCK(name, 0) FROM t":             untrackedLock,
+		"SELECT GET_LOCK(UUID(), 0)":                  untrackedLock,
+		`SELECT GET_LOCK('a\\b', 0)`:                  untrackedLock,
+		"SELECT RELEASE_LOCK('a')":                    "",
+	} {
+		if got := strings.Join(lockNames([]byte(sql), parse.Mode{}), " "); got != want {
+			t.Errorf("%s: %s, want %s", sql, got, want)
+		}
+	}
+}
+
+// A connection with a pending KILL is not returned to the pool.
+func TestKilledConnIsNotReused(t *testing.T) {
+	for _, cursor := range []bool{false, true} {
+		b, _, _ := newTwoShardBackend(t, newFake(t))
+		c := b.Tx.shardSessions[0].Conn
+		if cursor {
+			b.Pin(c)
+			b.ReleaseIdleConns()
+		}
+		b.Watch(c)
+		b.Kill(nil)
+		if !b.Unwatch(c) {
+			t.Fatal("the kill was not noticed")
+		}
+		if cursor {
+			b.Unpin(c)
+		}
+		b.ReleaseIdleConns()
+		if s := c.Pool().Stats(); s.Open != 1 || s.Idle != 1 {
+			t.Errorf("with a cursor %v: %d connections are open, %d of them idle", cursor, s.Open, s.Idle)
+		}
+	}
+}
+
+// KILL aborts a statement even if its server is unreachable.
+func TestKillWithoutServer(t *testing.T) {
+	f := newFake(t)
+	b, _, _ := newTwoShardBackend(t, f)
+	c := b.Tx.shardSessions[0].Conn
+	result := make(chan error, 1)
+	go func() {
+		b.Watch(c)
+		_, err := c.Exec(t.Context(), "SELECT silence")
+		result <- err
+	}()
+	<-f.unanswered
+	_ = f.lis.Close() // it may be closed already
+	b.Kill(nil)
+	select {
+	case err := <-result:
+		if err == nil {
+			t.Error("killed statement succeeded")
+		}
+	case <-time.After(20 * time.Second):
+		t.Error("session is still waiting for an unreachable server")
+	}
+}

@@ -1,0 +1,90 @@
+package backend
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator, and that an atomic commit is rejected if there are two.
+func TestCoordinatorFirst(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		parts string // name=reason
+		first string
+		code  errcode.Code
+	}{
+		{"none", "a b c", "a", 0},
+		{"the first", "a=LIMIT b", "a", 0},
+		{"another", "a b c=UUID()", "c", 0},
+		{"two", "a b=LIMIT c=RAND()", "", errcode.NotReplayable},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var parts []*ShardSession
+			for _, p := range strings.Fields(c.parts) {
+				name, reason, _ := strings.Cut(p, "=")
+				parts = append(parts, &ShardSession{shard: &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: name}, unsafeReason: reason})
+			}
+			n := len(parts)
+			err := coordinatorFirst(parts)
+			if e, ok := errcode.Of(err); ok != (c.code != 0) || ok && e.Code() != c.code {
+				t.Fatalf("error %v, want code %d", err, c.code)
+			}
+			seen := map[string]bool{}
+			for _, p := range parts {
+				seen[p.shard.Name] = true
+			}
+			if len(seen) != n || err == nil && parts[0].shard.Name != c.first {
+				t.Errorf("first %s of %v, want %s", parts[0].shard.Name, seen, c.first)
+			}
+			if err != nil && !strings.Contains(err.Error(), "k/b (LIMIT) and on k/c (RAND())") {
+				t.Errorf("error does not name the shards and reasons: %v", err)
+			}
+		})
+	}
+}
+
+// DDL commits implicitly, so it is not recorded for replay. DDL on a temporary table does not commit and is unsafe for replay.
+func TestDDLIsNotReplayed(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		uses   plan.Uses
+		wrote  bool
+		reason string
+	}{
+		{"table", 0, false, ""},
+		{"temporary table", plan.UsesTempTable, true, "ddl statement"},
+	} {
+		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic}}
+		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
+		b.RecordWrite(p, WriteRecord{Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS")})
+		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
+			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)
+		}
+	}
+}
+
+func TestTypedLiteral(t *testing.T) {
+	for _, c := range []struct {
+		column wire.Column
+		value  string
+		want   string
+	}{
+		{wire.Column{Type: wire.TypeDouble}, "0.25", "0.25e0"},
+		{wire.Column{Type: wire.TypeDouble}, "2.5e-7", "2.5e-7"},
+		{wire.Column{Type: wire.TypeLongLong}, "17", "17"},
+		{wire.Column{Type: wire.TypeDatetime, Charset: 63}, "2030-01-02 03:04:05.678901", "TIMESTAMP'2030-01-02 03:04:05.678901'"},
+		{wire.Column{Type: wire.TypeVarString, Charset: 63}, "\x00a", "x'0061'"},
+		{wire.Column{Type: wire.TypeVarString, Charset: 45}, "6ccd780c", "'6ccd780c'"},
+	} {
+		if got := typedLiteral(c.column, []byte(c.value)); got != c.want {
+			t.Errorf("%q of type %d: %s, want %s", c.value, c.column.Type, got, c.want)
+		}
+	}
+}

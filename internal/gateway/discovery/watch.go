@@ -1,0 +1,511 @@
+package discovery
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// Config configures a Watcher.
+type Config struct {
+	// NewPool creates the connection pool for a database on a server. socket is the server's Unix socket path if it is on this machine, and empty otherwise.
+	NewPool func(addr, socket, db string) *pool.Pool
+	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed. The default is 10 s.
+	ReapInterval time.Duration
+	Log          *slog.Logger
+}
+
+const defaultReapInterval = 10 * time.Second
+
+// Watcher watches the topology and publishes snapshots of it.
+type Watcher struct {
+	cfg  Config
+	topo *topo.Topo
+	cur  atomic.Pointer[Snapshot]
+
+	mu             sync.Mutex
+	views          map[string]*topo.KeyspaceView
+	rules          string
+	rulesVersion   uint64                   // number of routing rule changes
+	rulesChangedAt time.Time                // time of the last one
+	inputs         map[string]vschema.Input // for the latest snapshot; immutable once built
+	endpoints      map[string]*Endpoint     // by address and database
+	terms          map[string]*termState    // by keyspace/shard
+	version        uint64
+	changed        chan struct{} // closed and replaced at each new snapshot
+}
+
+// termState is the newest primary term seen for a shard.
+type termState struct {
+	term     atomic.Uint64
+	primary  *pool.Pool      // the primary's pool; nil if there is no primary
+	writable *writableSignal // for this term
+	demoted  *demotedPrimary
+	serving  bool
+}
+
+// NewWatcher creates a Watcher with an empty snapshot.
+func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
+	if cfg.ReapInterval == 0 {
+		cfg.ReapInterval = defaultReapInterval
+	}
+	w := &Watcher{
+		cfg: cfg, topo: t,
+		views: map[string]*topo.KeyspaceView{}, endpoints: map[string]*Endpoint{}, terms: map[string]*termState{},
+		changed: make(chan struct{}),
+	}
+	vs, _ := vschema.NewCluster(nil, "", 0)
+	w.cur.Store(&Snapshot{Keyspaces: map[string]*Keyspace{}, VSchema: vs})
+	return w
+}
+
+// Current returns the newest snapshot. It never blocks and never returns nil.
+func (w *Watcher) Current() *Snapshot { return w.cur.Load() }
+
+// Changed returns a channel that is closed when the next snapshot is published.
+func (w *Watcher) Changed() <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.changed
+}
+
+// WaitForChange waits up to two seconds on a channel returned by Changed.
+func WaitForChange(ctx context.Context, changed <-chan struct{}) {
+	t := time.NewTimer(2 * time.Second)
+	defer t.Stop()
+	select {
+	case <-changed:
+	case <-t.C:
+	case <-ctx.Done():
+	}
+}
+
+// Run watches the topology until ctx is done. During a topology outage the last snapshot stays in use.
+func (w *Watcher) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	running := map[string]context.CancelFunc{}
+	names := w.topo.WatchKeyspaces(ctx)
+	global := w.topo.WatchGlobal(ctx)
+	reap := time.NewTicker(w.cfg.ReapInterval)
+	defer reap.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-reap.C:
+			w.reap(now)
+		case g, ok := <-global:
+			if !ok {
+				global = nil
+				continue
+			}
+			w.setRules(g.RoutingRules)
+		case list, ok := <-names:
+			if !ok {
+				return
+			}
+			for _, n := range list {
+				if running[n] != nil {
+					continue
+				}
+				kctx, cancel := context.WithCancel(ctx)
+				running[n] = cancel
+				wg.Go(func() { w.watchKeyspace(kctx, n) })
+			}
+			for n, cancel := range running {
+				if !slices.Contains(list, n) {
+					cancel()
+					delete(running, n)
+					w.removeKeyspace(n)
+				}
+			}
+		}
+	}
+}
+
+func (w *Watcher) watchKeyspace(ctx context.Context, ks string) {
+	for view := range w.topo.WatchKeyspace(ctx, ks) {
+		if !w.updateKeyspace(ctx, ks, view) {
+			return
+		}
+	}
+}
+
+// updateKeyspace stores a keyspace's view and publishes a snapshot. It returns false if the keyspace was removed in the meantime.
+func (w *Watcher) updateKeyspace(ctx context.Context, ks string, view *topo.KeyspaceView) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if ctx.Err() != nil {
+		return false
+	}
+	w.views[ks] = view
+	w.rebuild()
+	return true
+}
+
+func (w *Watcher) removeKeyspace(ks string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.views, ks)
+	w.pruneTerms(ks, nil)
+	w.rebuild()
+}
+
+// pruneTerms drops the terms of shards that no longer exist in the keyspace, because a recreated shard restarts its term numbering.
+func (w *Watcher) pruneTerms(ks string, view *topo.KeyspaceView) {
+	for key := range w.terms {
+		name, shard, _ := strings.Cut(key, "/")
+		if name != ks {
+			continue
+		}
+		if view != nil && view.Shards[shard] != nil {
+			continue
+		}
+		delete(w.terms, key)
+	}
+}
+
+func (w *Watcher) setRules(rules string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.rules != rules {
+		w.rulesVersion++
+		w.rulesChangedAt = time.Now()
+	}
+	w.rules = rules
+	w.rebuild()
+}
+
+func (w *Watcher) reap(now time.Time) {
+	w.mu.Lock()
+	list := make([]*Endpoint, 0, len(w.endpoints))
+	for _, e := range w.endpoints {
+		list = append(list, e)
+	}
+	w.mu.Unlock()
+	for _, e := range list {
+		e.Pool.Reap(now)
+	}
+}
+
+// rebuild builds and publishes a snapshot from the views. The caller must hold w.mu.
+func (w *Watcher) rebuild() {
+	w.version++
+	snap := &Snapshot{Version: w.version, Keyspaces: make(map[string]*Keyspace, len(w.views))}
+	used := map[string]bool{}
+	var superseded []*pool.Pool
+	w.inputs = make(map[string]vschema.Input, len(w.views))
+	for name, view := range w.views {
+		ks, ended := w.buildKeyspace(name, view, used, snap)
+		superseded = append(superseded, ended...)
+		snap.Keyspaces[name] = ks
+		w.inputs[name] = ks.vschemaInput(view.VSchema)
+	}
+	snap.VSchema, snap.Problems = vschema.NewCluster(w.inputs, w.rules, w.version)
+	w.addReadViews(snap)
+	snap.Layout = w.layout(snap)
+	for _, r := range snap.byTabletType {
+		r.Layout = snap.Layout
+	}
+	for _, p := range snap.Problems {
+		w.cfg.Log.Warn("vschema has a problem", "error", p)
+	}
+	for key, e := range w.endpoints {
+		if !used[key] {
+			delete(w.endpoints, key)
+			e.Pool.Close()
+		}
+	}
+	w.cur.Store(snap)
+	close(w.changed)
+	w.changed = make(chan struct{})
+	// Older snapshots can no longer return connections to the old primaries. Close the existing connections, which also unblocks statements on a stalled server.
+	for _, p := range superseded {
+		p.Invalidate()
+	}
+}
+
+// layout returns the layout version for snap.
+func (w *Watcher) layout(snap *Snapshot) uint64 {
+	before := w.cur.Load()
+	if before == nil {
+		return 1
+	}
+	for _, typ := range []string{"", replica, rdonly} {
+		for name, ks := range snap.For(typ).Keyspaces {
+			if !ks.sameShards(before.For(typ).Keyspaces[name]) {
+				return before.Layout + 1
+			}
+		}
+	}
+	return before.Layout
+}
+
+// The read-only tablet types.
+const replica, rdonly = "replica", "rdonly"
+
+// addReadViews adds a view for each read-only tablet type whose serving shards differ from those that serve writes.
+func (w *Watcher) addReadViews(snap *Snapshot) {
+	for name, typ := range map[string]topov1.TabletType{replica: topov1.TabletType_TABLET_TYPE_REPLICA, rdonly: topov1.TabletType_TABLET_TYPE_RDONLY} {
+		differs := false
+		out := *snap
+		out.Keyspaces, out.byTabletType = make(map[string]*Keyspace, len(snap.Keyspaces)), nil
+		inputs := make(map[string]vschema.Input, len(w.inputs))
+		for ksName, ks := range snap.Keyspaces {
+			k := &Keyspace{Name: ks.Name, DBName: ks.DBName, tabletType: name, rulesVersion: ks.rulesVersion}
+			for _, sh := range slices.Concat(ks.Shards, ks.nonServing) {
+				cp := *sh
+				cp.Keyspace, cp.Serving = k, topo.Serves(sh.record, typ)
+				differs = differs || cp.Serving != sh.Serving
+				k.add(&cp)
+			}
+			k.sort()
+			out.Keyspaces[ksName], inputs[ksName] = k, k.vschemaInput(w.inputs[ksName].JSON)
+		}
+		if !differs {
+			continue
+		}
+		out.VSchema, _ = vschema.NewCluster(inputs, w.rules, w.version) // errors are reported for the main view
+		if snap.byTabletType == nil {
+			snap.byTabletType = map[string]*Snapshot{}
+		}
+		snap.byTabletType[name] = &out
+	}
+}
+
+func (k *Keyspace) add(sh *Shard) {
+	if sh.Serving {
+		k.Shards = append(k.Shards, sh)
+	} else {
+		k.nonServing = append(k.nonServing, sh)
+	}
+}
+
+func (k *Keyspace) sort() {
+	slices.SortFunc(k.Shards, func(a, b *Shard) int { return strings.Compare(string(a.Range.Start), string(b.Range.Start)) })
+}
+
+// vschemaInput returns the input for building the keyspace's vschema.
+func (k *Keyspace) vschemaInput(json string) vschema.Input {
+	in := vschema.Input{JSON: json}
+	for _, sh := range k.Shards {
+		in.Shards = append(in.Shards, sh.Name)
+	}
+	return in
+}
+
+// cutoverWindow is how long it may take to unblock writes on tables after they are routed to another keyspace.
+const cutoverWindow = 5 * time.Second
+
+// RulesRecentlyChanged reports whether the routing rules changed within the last cutoverWindow.
+func (w *Watcher) RulesRecentlyChanged() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return time.Since(w.rulesChangedAt) < cutoverWindow
+}
+
+// CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it no longer exists.
+func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
+	return w.Current().For(sh.Keyspace.tabletType).Keyspaces[sh.Keyspace.Name]
+}
+
+// Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the routing rules changed.
+func (w *Watcher) Moved(sh *Shard) bool {
+	ks := w.CurrentKeyspace(sh)
+	return ks != nil && (ks.rulesVersion != sh.Keyspace.rulesVersion || ks.Replaced(sh))
+}
+
+// buildKeyspace creates a Keyspace from its view. superseded lists the pools of primaries whose term has ended.
+func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) (_ *Keyspace, superseded []*pool.Pool) {
+	ks := &Keyspace{Name: name, DBName: name, rulesVersion: w.rulesVersion}
+	if db := view.Record.GetDbName(); db != "" {
+		ks.DBName = db
+	}
+	w.pruneTerms(name, view)
+	for shName, rec := range view.Shards {
+		r, err := vindex.ParseShardName(shName)
+		if err != nil {
+			w.cfg.Log.Error("shard name is not a valid key range", "keyspace", name, "shard", shName, "error", err)
+			continue
+		}
+		key := name + "/" + shName
+		seen := w.terms[key]
+		if seen == nil {
+			seen = &termState{}
+			w.terms[key] = seen
+		}
+		if rec.GetTerm() < seen.term.Load() {
+			// The record has an older term than one already seen. Keep the state from the newer term.
+			if old := w.cur.Load().Keyspaces[name]; old != nil {
+				if sh := old.Shard(shName); sh != nil && sh.Primary != nil {
+					used[endpointKey(sh.Primary, ks.DBName)] = true
+					for _, r := range sh.Replicas {
+						used[endpointKey(r, ks.DBName)] = true
+					}
+					cp := *sh
+					cp.Keyspace = ks
+					ks.Shards = append(ks.Shards, &cp)
+				}
+			}
+			continue
+		}
+		sh := &Shard{Keyspace: ks, Name: shName, Range: r, Term: rec.GetTerm(), Serving: rec.GetServing(), record: rec}
+		w.attachTablets(sh, rec, view, used, snap)
+		if old := w.observeTerm(seen, sh, rec.GetSwitchover()); old != nil {
+			superseded = append(superseded, old)
+		}
+		ks.add(sh)
+	}
+	ks.sort()
+	return ks, superseded
+}
+
+// observeTerm records a shard's term and what the shard record reports about the end of the previous one. If the term is new and the primary changed, it returns the old primary's pool.
+func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switchover) (superseded *pool.Pool) {
+	var primary *pool.Pool
+	if sh.Primary != nil {
+		primary = sh.Primary.Pool
+		sh.Primary.term, sh.Primary.latestTerm = sh.Term, &seen.term
+	}
+	before := seen.term.Load()
+	newer := sh.Term > before
+	// The application account stays locked on the primary of a non-serving shard until shortly after the shard starts serving.
+	startsServing := sh.Serving && !seen.serving
+	seen.serving = sh.Serving
+	if newer {
+		seen.demoted = nil
+	}
+	// Use the idle session list only if it is for the immediately preceding term and this gateway saw that term's primary. Otherwise the gateway has no connections from that term. An older control node leaves a stale value in the field.
+	if newer && reparent.GetTerm() == before && sh.Term == before+1 && seen.primary != nil {
+		seen.demoted = &demotedPrimary{server: seen.primary, idle: reparent.GetIdle().GetIds()}
+	}
+	sh.demoted = seen.demoted
+	if first := seen.writable == nil; newer || first || startsServing {
+		seen.writable = newWritableSignal()
+		seen.writable.seenWritable.Store(first) // the start of this term was not observed
+	}
+	if sh.Primary != nil {
+		sh.Primary.writable = seen.writable
+	}
+	switch {
+	case newer && seen.primary != primary:
+		superseded, seen.primary = seen.primary, primary
+	case primary != nil: // keep the pool if the tablet record is briefly missing
+		seen.primary = primary
+	}
+	seen.term.Store(sh.Term)
+	return superseded
+}
+
+// attachTablets finds the shard's primary and replicas among the tablets.
+func (w *Watcher) attachTablets(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) {
+	aliases := make([]string, 0, len(view.Tablets))
+	for a := range view.Tablets {
+		aliases = append(aliases, a)
+	}
+	slices.Sort(aliases)
+	for _, a := range aliases {
+		t := view.Tablets[a]
+		if t.GetShard() != sh.Name || t.GetMysqlPort() == 0 {
+			continue
+		}
+		primary := rec.GetPrimary() == a
+		if !primary && t.GetType() != topov1.TabletType_TABLET_TYPE_REPLICA && t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
+			continue
+		}
+		e := w.endpoint(t, sh.Keyspace.DBName, used)
+		if primary {
+			sh.Primary = &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool}
+			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed || managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
+				snap.ServerVersion, snap.Flavor, snap.Managed = t.GetServerVersion(), t.GetFlavor(), managed
+			}
+			continue
+		}
+		kind := replica
+		if t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
+			kind = rdonly
+		}
+		sh.Replicas = append(sh.Replicas, &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool})
+	}
+}
+
+// isNewerVersion reports whether server version a is newer than b. An empty version is the oldest.
+func isNewerVersion(a, b string) bool {
+	_, va, err := flavor.Detect(a)
+	if err != nil {
+		return b == "" && a != ""
+	}
+	_, vb, err := flavor.Detect(b)
+	return err != nil || va.Compare(vb) > 0
+}
+
+func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/" + e.socket }
+
+func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *Endpoint {
+	e := &Endpoint{
+		Alias: t.GetAlias(), Addr: net.JoinHostPort(t.GetHost(), strconv.Itoa(int(t.GetMysqlPort()))), socket: localSocket(t),
+	}
+	key := endpointKey(e, db)
+	used[key] = true
+	if known := w.endpoints[key]; known != nil {
+		return known
+	}
+	e.Pool = w.cfg.NewPool(e.Addr, e.socket, db)
+	w.endpoints[key] = e
+	return e
+}
+
+// localSocket returns the tablet's Unix socket path, which is cheaper than TCP, if its host is a loopback address. Otherwise it returns "". Other names of this machine do not qualify, so that a deliberate network block of such an address is not bypassed.
+func localSocket(t *topov1.Tablet) string {
+	if ip, err := netip.ParseAddr(t.GetHost()); err == nil && ip.IsLoopback() {
+		return t.GetMysqlSocket()
+	}
+	return ""
+}
+
+// VSchemas returns the vschema inputs of the latest snapshot. The caller must not modify them.
+func (w *Watcher) VSchemas() map[string]vschema.Input {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.inputs
+}
+
+// RoutingRules returns the routing rules as JSON, or "" if there are none.
+func (w *Watcher) RoutingRules() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.rules
+}
+
+// Pools returns the pools of all endpoints, for metrics and status output.
+func (w *Watcher) Pools() map[string]*pool.Pool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	m := make(map[string]*pool.Pool, len(w.endpoints))
+	for key, e := range w.endpoints {
+		m[key] = e.Pool
+	}
+	return m
+}
+
+// Close closes all pools.
+func (w *Watcher) Close() {
+	for _, p := range w.Pools() {
+		p.Close()
+	}
+}

@@ -1,0 +1,229 @@
+package route
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// Server errors that can result from a reparent.
+const (
+	errnoOptionPrevents = 1290 // read_only among other options
+	errnoReadOnlyMode   = 1836
+	errnoOfflineMode    = 3032
+	errnoWriteFile      = 1026
+	errnoBinlog         = 1598 // the binlog cannot be written, or logging would be unsafe
+	errnoShutdown       = 1053
+	errnoKilled         = 1927 // MariaDB: the connection was killed
+	errnoSessionKilled  = 3169 // MySQL: the session was killed
+	errnoInactive       = 4031 // MySQL: idle timeout; an unrelated error in MariaDB
+	errnoInterrupted    = 1317
+)
+
+const (
+	// fencedRetryDelay is the delay before a statement retries a server that rejected it, unless the topology changes first. It is long compared with a statement, so few are in flight when the fenced server kills its connections. It also exceeds the idle time after which the pool checks a connection.
+	fencedRetryDelay = 500 * time.Millisecond
+	// promotionRetryDelay is the retry delay for a new primary that is not writable yet. One of the waiting statements probes it more often, every probeRetryDelay.
+	promotionRetryDelay = 50 * time.Millisecond
+	probeRetryDelay     = 5 * time.Millisecond
+)
+
+// IsDisconnect reports whether the error means that the server is closing the connection. As with a broken connection, the outcome of an in-flight write is unknown.
+func IsDisconnect(my *wire.MySQLError) bool {
+	switch my.Errno {
+	case errnoShutdown, errnoKilled, errnoSessionKilled:
+		return true
+	case errnoInactive:
+		return strings.Contains(my.Message, "disconnected by the server")
+	case errnoBinlog: // binlog_error_action=ABORT_SERVER; crash recovery commits what was logged
+		return strings.Contains(strings.ToLower(my.Message), "abort")
+	}
+	return false
+}
+
+// IsCommitInDoubt reports whether err leaves the outcome of a COMMIT unknown. This is true if:
+//   - the connection broke or the server is closing it;
+//   - the statement was killed, which servers can report after committing;
+//   - a file write failed, which can happen after the transaction reached the binlog.
+func IsCommitInDoubt(err error) bool {
+	var my *wire.MySQLError
+	return !errors.As(err, &my) || my.Errno == errnoInterrupted || my.Errno == errnoWriteFile || IsDisconnect(my)
+}
+
+// IsReparentError reports whether a server error may be caused by a reparent rather than by the statement.
+func IsReparentError(my *wire.MySQLError) bool {
+	return my.Errno == errnoOptionPrevents || my.Errno == errnoReadOnlyMode || IsDisconnect(my)
+}
+
+// BufferState tracks the failover buffering of one statement outside a transaction. The statement waits for a writable primary for up to Router.WaitPrimary. The zero value has not been buffered yet.
+type BufferState struct {
+	deadline  time.Time
+	firstAddr string // the first server that rejected the statement
+	stopErr   error  // why buffering stopped early: buffer full, or ErrMoved
+}
+
+// ErrOr returns the error for the client after Buffer returned false: the reason why buffering stopped early, or else err.
+func (h *BufferState) ErrOr(err error) error {
+	if h.stopErr != nil {
+		return h.stopErr
+	}
+	return err
+}
+
+// IsReadOnly reports whether the server rejected a write because it is read-only.
+func IsReadOnly(my *wire.MySQLError) bool {
+	return my.Errno == errnoReadOnlyMode || my.Errno == errnoOptionPrevents && strings.Contains(my.Message, "read-only")
+}
+
+// IsAccountLocked reports whether a login failed because the application account is locked, which is the case while the shard is not serving.
+func IsAccountLocked(err error) bool {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && flavor.IsAccountLocked(my.Errno)
+}
+
+// IsUnreachable reports whether a connection attempt failed because the server is down, shutting down or not accepting clients.
+func IsUnreachable(err error) bool {
+	var my *wire.MySQLError
+	if errors.As(err, &my) {
+		return my.Errno == errnoOfflineMode || IsDisconnect(my) || IsAccountLocked(err)
+	}
+	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled)
+}
+
+// Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint to retry on. It returns false if buffering timed out or stopped early, the statement is not for a primary, or ctx is done.
+func (r *Router) Buffer(ctx context.Context, h *BufferState, sh *discovery.Shard, ep *discovery.Endpoint) (*discovery.Endpoint, bool) {
+	if !r.Scope.Primary() {
+		return nil, false
+	}
+	if !r.Limiter.acquire(r.Bytes) {
+		h.stopErr = bufferFullError(sh)
+		return nil, false
+	}
+	defer r.Limiter.release(r.Bytes)
+	if h.deadline.IsZero() {
+		h.deadline, h.firstAddr = time.Now().Add(r.WaitPrimary), ep.Addr
+	}
+	ctx, cancel := context.WithDeadline(ctx, h.deadline)
+	defer cancel()
+	var delay time.Duration
+	var writable <-chan struct{}
+	promoting := ep.Addr != h.firstAddr || ep.AwaitingWritable()
+	if !promoting {
+		delay = r.readOnlyRetryDelay()
+	} else {
+		var isProber bool
+		var done func()
+		writable, isProber, done = ep.WatchWritable()
+		defer done()
+		if delay = promotionRetryDelay; isProber {
+			delay = probeRetryDelay
+		}
+	}
+	timer := time.NewTimer(delay)
+	defer timer.Stop()
+	for retryDue := false; ; {
+		changed := r.Targets.Changed()
+		if r.Targets.Moved(sh) {
+			h.stopErr = movedError(sh)
+			return nil, false
+		}
+		current := r.currentPrimary(sh)
+		if current != nil && (retryDue || current.Addr != ep.Addr) {
+			return current, ctx.Err() == nil
+		}
+		select {
+		case <-changed:
+			// The new primary may have become writable even if this topology change did not affect the shard's record.
+			retryDue = retryDue || promoting
+		case <-writable:
+			retryDue = true
+		case <-timer.C:
+			retryDue = true
+		case <-ctx.Done():
+			return nil, false
+		}
+	}
+}
+
+// readOnlyRetryDelay returns the delay before retrying a server that rejected a write.
+func (r *Router) readOnlyRetryDelay() time.Duration {
+	if r.Targets.RulesRecentlyChanged() { // the table's write block is lifted shortly after a cutover
+		return promotionRetryDelay
+	}
+	return fencedRetryDelay
+}
+
+// PrimaryAddr returns the address of the shard's current primary. It returns "" if there is none or the session does not target primaries.
+func (r *Router) PrimaryAddr(sh *discovery.Shard) string {
+	if current := r.currentPrimary(sh); current != nil && r.Scope.Primary() {
+		return current.Addr
+	}
+	return ""
+}
+
+// currentPrimary returns the shard's current primary, or nil.
+func (r *Router) currentPrimary(sh *discovery.Shard) *discovery.Endpoint {
+	if current := r.currentShard(sh); current != nil {
+		return current.Primary
+	}
+	return nil
+}
+
+// currentShard returns the current state of sh, or nil if it is no longer serving.
+func (r *Router) currentShard(sh *discovery.Shard) *discovery.Shard {
+	ks := r.Targets.CurrentKeyspace(sh)
+	if ks == nil {
+		return nil
+	}
+	return ks.Shard(sh.Name)
+}
+
+// BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to retry. The failed attempt must not have sent anything to the client or left changes on a server. It waits until deadline at most.
+func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) bool {
+	if !isTransient(err) || !r.Limiter.acquire(r.Bytes) {
+		return false
+	}
+	defer r.Limiter.release(r.Bytes)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	return r.WaitBeforeRetry(ctx)
+}
+
+// isTransient reports whether err was caused by a reparent or cutover rather than by the statement.
+func isTransient(err error) bool {
+	my, fromServer := errors.AsType[*wire.MySQLError](err)
+	unavailable := fromServer && (IsReadOnly(my) || IsUnreachable(my))
+	e, coded := errcode.Of(err)
+	if !coded {
+		return unavailable
+	}
+	switch e.Code() {
+	case errcode.ServerUnreachable, errcode.TxnRolledBack:
+		return true
+	case errcode.PrepareFailed:
+		return unavailable || !fromServer
+	case errcode.SequenceMissing: // sequence values are allocated before any write
+		return unavailable || errcode.Has(err, errcode.ServerUnreachable)
+	}
+	return false
+}
+
+// WaitBeforeRetry waits for a topology change or for the read-only retry delay. It returns false if ctx is done.
+func (r *Router) WaitBeforeRetry(ctx context.Context) bool {
+	timer := time.NewTimer(r.readOnlyRetryDelay())
+	defer timer.Stop()
+	select {
+	case <-r.Targets.Changed():
+	case <-timer.C:
+	case <-ctx.Done():
+		return false
+	}
+	return ctx.Err() == nil
+}

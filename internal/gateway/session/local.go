@@ -1,0 +1,226 @@
+package session
+
+import (
+	"bytes"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// isLocal reports whether the session handles stmt itself instead of passing it to the planner.
+func (s *Session) isLocal(stmt parse.Statement) bool {
+	switch st := stmt.(type) {
+	case *parse.SetStmt:
+		return st.Special != "STATEMENT"
+	case *parse.UseStmt, *parse.TxnStmt, *parse.KillStmt, *parse.LockTablesStmt, *parse.PrepareStmt,
+		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
+		return true
+	case *parse.ShowStmt:
+		return ShowKind(st) == "VARIABLES" || IsLocalShow(st)
+	case *parse.ExplainStmt:
+		return st.Format == "PELORUS"
+	case *parse.OtherStmt:
+		return len(st.Words) > 0 && (st.Words[0] == "FLUSH" || st.Words[0] == "XA" || st.Words[0] == "SHUTDOWN" || st.Words[0] == "RESET")
+	}
+	return false
+}
+
+// authorizeLocal checks a locally handled statement against the permissions of a restricted user.
+func (s *Session) authorizeLocal(stmt parse.Statement) error {
+	var tables []parse.TableName
+	switch st := stmt.(type) {
+	case *parse.VSchemaStmt:
+		return errcode.New(errcode.PrivilegeNeeded, "ALTER VSCHEMA")
+	case *parse.LoadDataStmt:
+		if s.readOnly {
+			return errcode.New(errcode.PrivilegeNeeded, "write")
+		}
+		tables = append(tables, st.Table)
+	case *parse.LockTablesStmt:
+		if s.readOnly && !st.Unlock {
+			return errcode.New(errcode.PrivilegeNeeded, "LOCK TABLES")
+		}
+		tables = st.Tables
+	}
+	for _, t := range tables {
+		if ks := t.Schema.Name; ks != "" && !s.shared.CanAccess(s.login.User, ks) {
+			return errcode.New(errcode.KeyspaceDenied, s.login.User, ks)
+		}
+	}
+	return nil
+}
+
+// runLocal runs a statement for which isLocal is true.
+func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
+	if s.restricted || s.readOnly {
+		if err := s.authorizeLocal(stmt); err != nil {
+			return s.fail(err)
+		}
+	}
+	if s.executing {
+		if err := prepared.CheckNotNested(stmt); err != nil {
+			return s.fail(err)
+		}
+	}
+	switch st := stmt.(type) {
+	case *parse.SetStmt:
+		return s.sendOutcome(s.vars.Set(snap, st, sql), more)
+	case *parse.UseStmt:
+		return s.useStmt(st, more)
+	case *parse.TxnStmt:
+		return s.txnStmt(st, more)
+	case *parse.KillStmt:
+		return s.kill(snap, st, sql, more)
+	case *parse.LockTablesStmt:
+		return s.lockTables(snap, st, sql, more)
+	case *parse.PrepareStmt:
+		return s.sqlPrepare(st, more)
+	case *parse.ExecuteStmt:
+		return s.sqlExecute(snap, st, sql, more)
+	case *parse.DeallocateStmt:
+		return s.sqlDeallocate(st, more)
+	case *parse.VSchemaStmt:
+		return s.alterVSchema(sql, more)
+	case *parse.LoadDataStmt:
+		return s.loadData(snap, st, sql, more)
+	case *parse.DoStmt:
+		for _, e := range st.Exprs {
+			if _, err := s.vars.Evaluate(snap, e, sql); err != nil {
+				return s.fail(err)
+			}
+		}
+		return s.sendOK(more)
+	case *parse.ShowStmt:
+		return s.show(snap, st, sql, more)
+	case *parse.ExplainStmt:
+		return s.explain(snap, st, sql, more)
+	case *parse.OtherStmt:
+		return s.runServerAdmin(st, more)
+	}
+	return s.fail(errcode.New(errcode.InternalFault, "no handler for a locally executed statement"))
+}
+
+// sendOK responds with OK to a statement that changed no rows.
+func (s *Session) sendOK(more bool) error {
+	s.rowCount = 0
+	s.warnings = s.warnings[:0]
+	return s.resp.OK(wire.OK{}, more)
+}
+
+// sendOutcome responds with err, or with OK if err is nil.
+func (s *Session) sendOutcome(err error, more bool) error {
+	if err != nil {
+		return s.fail(err)
+	}
+	return s.sendOK(more)
+}
+
+// runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than to a sharded database.
+func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
+	switch st.Words[0] {
+	case "XA":
+		return s.fail(errcode.New(errcode.XAForbidden))
+	case "FLUSH":
+		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" || st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
+			(len(st.Words) < 3 || st.Words[2] != "WITH") {
+			return s.sendOK(more) // a no-op: the servers close their files themselves
+		}
+		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
+	default:
+		return s.fail(errcode.New(errcode.PrivilegeNeeded, "SUPER"))
+	}
+}
+
+// explain handles EXPLAIN FORMAT=PELORUS, which shows how a statement would be routed.
+func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql []byte, more bool) error {
+	body := bytes.Clone(st.BodySpan.Text(sql))
+	_, slots, _ := parse.Fingerprint(body, s.back.Mode, nil)
+	stmt, err := parse.Parse(body, s.back.Mode)
+	if err != nil {
+		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
+	}
+	if s.isLocal(stmt) {
+		return s.sendTextResult(more, SingleColumnResult("plan", "answered by the gateway"))
+	}
+	p, err := plan.Build(body, slots, stmt, s.env(snap))
+	if err != nil {
+		return s.fail(err)
+	}
+	var to *discovery.Shard
+	if p.Fast != nil {
+		to, _ = s.back.Route.Find(snap, p.Fast, body, slots, nil) // on error, show the plan without a shard
+	}
+	return s.sendTextResult(more, PlanResult(p, to))
+}
+
+// alterVSchema runs ALTER VSCHEMA.
+func (s *Session) alterVSchema(sql []byte, more bool) error {
+	if s.back.Route.Scope.Keyspace == "" {
+		return s.fail(errcode.New(errcode.NoKeyspace))
+	}
+	changed := s.shared.Targets.Changed()
+	if err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
+		return s.fail(err)
+	}
+	// The client expects its next statement to see the change, so wait a bounded time for the topology watch.
+	discovery.WaitForChange(s.ctx, changed)
+	return s.sendOK(more)
+}
+
+// lockTables runs LOCK TABLES and UNLOCK TABLES on every shard of the keyspace.
+func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt, sql []byte, more bool) error {
+	if st.Unlock && !s.back.Tx.Locked() {
+		return s.sendOK(more) // as in MySQL, UNLOCK TABLES commits only if tables were locked
+	}
+	if err := s.back.Commit(); err != nil {
+		return s.fail(err)
+	}
+	if st.Unlock {
+		return s.sendOutcome(s.back.UnlockTables(), more)
+	}
+	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
+	if len(st.Tables) > 0 && st.Tables[0].Schema.Name != "" {
+		ks = snap.Keyspaces[st.Tables[0].Schema.Name]
+	}
+	if ks == nil {
+		return s.fail(errcode.New(errcode.NoKeyspace))
+	}
+	for _, t := range st.Tables {
+		if t.Schema.Name != "" && t.Schema.Name != ks.Name {
+			return s.fail(errcode.New(errcode.CrossKeyspace, ks.Name+", "+t.Schema.Name))
+		}
+	}
+	return s.sendOutcome(s.back.LockTables(ks.Shards, string(sql)), more)
+}
+
+// kill runs KILL [QUERY] id.
+func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte, more bool) error {
+	text, err := s.vars.Value(snap, st.ID, sql)
+	if err != nil {
+		return s.fail(err)
+	}
+	return s.killStatement(parseUint([]byte(strings.Trim(text, "'\""))), st.Query, more)
+}
+
+func (s *Session) killStatement(id uint64, queryOnly, more bool) error {
+	victim := s.shared.Clients.Find(id)
+	if victim == nil {
+		return s.fail(errcode.New(errcode.NoSuchThread, id))
+	}
+	if victim.User() != s.login.User {
+		return s.fail(errcode.New(errcode.NotThreadOwner, id))
+	}
+	if victim == s.client { // as in MySQL, the KILL statement interrupts itself
+		if err := s.fail(errcode.New(errcode.Killed)); err != nil || queryOnly {
+			return err
+		}
+		return errQuit
+	}
+	victim.Session().Kill(queryOnly)
+	return s.sendOK(more)
+}

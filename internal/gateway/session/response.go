@@ -1,0 +1,222 @@
+package session
+
+import (
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// ResponseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local result sets, and rows merged from several shards. It supports the text and binary protocols. Forwarded responses bypass it. It is not safe for concurrent use.
+type ResponseWriter struct {
+	// Conn is the client connection and Caps its negotiated capabilities. COM_CHANGE_USER may change both.
+	Conn *wire.Conn
+	Caps wire.Capability
+	// Status returns the status flags for a response. more is true if another result follows in the same command.
+	Status func(more bool) uint16
+	// OnDisconnect is called when a response cannot be written.
+	OnDisconnect func()
+
+	buf []byte
+}
+
+// Packet writes one packet and flushes the connection.
+func (c *ResponseWriter) Packet(payload []byte) error {
+	if err := c.Conn.WritePacket(payload); err != nil {
+		return err
+	}
+	return c.Conn.Flush()
+}
+
+// OK writes an OK packet, adding the session's status flags. It does not flush if more is set.
+func (c *ResponseWriter) OK(ok wire.OK, more bool) error {
+	ok.Status |= c.Status(more)
+	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
+	if more {
+		return c.Conn.WritePacket(c.buf)
+	}
+	return c.Packet(c.buf)
+}
+
+// EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates rows and is also the response to COM_SET_OPTION.
+func (c *ResponseWriter) EOF() error {
+	c.encodeEOF(wire.OK{}, false)
+	return c.Packet(c.buf)
+}
+
+// encodeEOF encodes the EOF or equivalent OK packet into c.buf, with the warning count of ok.
+func (c *ResponseWriter) encodeEOF(ok wire.OK, more bool) {
+	st := c.Status(more)
+	if c.Caps&wire.ClientDeprecateEOF != 0 {
+		c.buf = wire.AppendOK(c.buf[:0], wire.OK{Status: st, Warnings: ok.Warnings}, c.Caps, true)
+	} else {
+		c.buf = wire.AppendEOF(c.buf[:0], ok.Warnings, st)
+	}
+}
+
+// Err queues an ERR packet.
+func (c *ResponseWriter) Err(my *wire.MySQLError) error {
+	c.buf = wire.AppendErr(c.buf[:0], my)
+	return c.Conn.WritePacket(c.buf)
+}
+
+// Prepared sends the response to COM_STMT_PREPARE.
+func (c *ResponseWriter) Prepared(id uint32, params, cols []wire.Column) error {
+	c.buf = wire.AppendPrepared(c.buf[:0], wire.Prepared{ID: id, Columns: len(cols), Params: len(params)}, c.Caps)
+	if err := c.Conn.WritePacket(c.buf); err != nil {
+		return err
+	}
+	for _, list := range [2][]wire.Column{params, cols} {
+		if len(list) == 0 {
+			continue
+		}
+		if err := c.columns(list, false); err != nil {
+			return err
+		}
+	}
+	return c.Conn.Flush()
+}
+
+// columns queues column definitions, followed by EOF if the client expects it.
+func (c *ResponseWriter) columns(cols []wire.Column, more bool) error {
+	for i := range cols {
+		c.buf = wire.AppendColumn(c.buf[:0], &cols[i], c.Caps)
+		if err := c.Conn.WritePacket(c.buf); err != nil {
+			return err
+		}
+	}
+	if c.Caps&wire.ClientDeprecateEOF != 0 {
+		return nil
+	}
+	c.buf = wire.AppendEOF(c.buf[:0], 0, c.Status(more))
+	return c.Conn.WritePacket(c.buf)
+}
+
+// Rows starts a response that may contain rows. binary selects the binary protocol of COM_STMT_EXECUTE. more is true if another statement's response follows.
+func (c *ResponseWriter) Rows(binary, more bool) *RowWriter {
+	return &RowWriter{c: c, binary: binary, more: more}
+}
+
+// RowWriter streams a result set to the client. It implements exec.Sink.
+type RowWriter struct {
+	c       *ResponseWriter
+	binary  bool
+	more    bool
+	cols    []wire.Column
+	started bool
+	n       uint64
+}
+
+// Started reports whether any part of the result has been written.
+func (r *RowWriter) Started() bool { return r.started }
+
+// Count returns how many rows were sent.
+func (r *RowWriter) Count() uint64 { return r.n }
+
+// Columns begins the result.
+func (r *RowWriter) Columns(cols []wire.Column) error {
+	if r.started {
+		return nil
+	}
+	r.started, r.cols = true, cols
+	r.c.buf = wire.AppendLenencInt(r.c.buf[:0], uint64(len(cols)))
+	if err := r.write(r.c.buf); err != nil {
+		return err
+	}
+	if err := r.c.columns(cols, r.more); err != nil {
+		r.c.OnDisconnect()
+		return err
+	}
+	return nil
+}
+
+// Row sends one row; nil values are NULL.
+func (r *RowWriter) Row(values [][]byte) error {
+	r.n++
+	if r.binary {
+		var err error
+		if r.c.buf, err = wire.AppendBinaryRow(r.c.buf[:0], r.cols, values); err != nil {
+			return err
+		}
+	} else {
+		r.c.buf = wire.AppendTextRow(r.c.buf[:0], values)
+	}
+	return r.write(r.c.buf)
+}
+
+// RawRow sends one row that is encoded as text already.
+func (r *RowWriter) RawRow(row []byte) error {
+	if r.binary {
+		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
+		if err != nil {
+			return err
+		}
+		return r.Row(values)
+	}
+	r.n++
+	return r.write(row)
+}
+
+// NextResult ends a result that is not the statement's last.
+func (r *RowWriter) NextResult(ok wire.OK) error {
+	if r.started {
+		r.started, r.n = false, 0
+		return r.Finish(ok, true)
+	}
+	ok.Status = 0
+	return r.c.OK(ok, true)
+}
+
+// write writes a packet. An error means that the client has disconnected or stopped reading.
+func (r *RowWriter) write(packet []byte) error {
+	err := r.c.Conn.WritePacket(packet)
+	if err != nil {
+		r.c.OnDisconnect()
+	}
+	return err
+}
+
+// Finish ends the result set with the warning count of ok. It does not flush if more is set.
+func (r *RowWriter) Finish(ok wire.OK, more bool) error {
+	c := r.c
+	c.encodeEOF(ok, more)
+	if more {
+		return c.Conn.WritePacket(c.buf)
+	}
+	return c.Packet(c.buf)
+}
+
+// ToMySQLError converts any error into a MySQL protocol error.
+func ToMySQLError(err error) *wire.MySQLError {
+	e, coded := errcode.Of(err)
+	var my *wire.MySQLError
+	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) { // a gateway error takes precedence over the server error it wraps
+		return my
+	}
+	e = errcode.Force(err)
+	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}
+}
+
+// TextResult sends a small result set generated by the gateway.
+func (c *ResponseWriter) TextResult(t *TextResult, binary, more bool) error {
+	out := c.Rows(binary, more)
+	cols := make([]wire.Column, len(t.Names))
+	for i, n := range t.Names {
+		cols[i] = wire.Column{Name: n, Charset: 45, Length: 1024, Type: wire.TypeVarString, Decimals: 31}
+	}
+	if err := out.Columns(cols); err != nil {
+		return err
+	}
+	values := make([][]byte, len(t.Names))
+	for _, r := range t.Rows {
+		for i, cell := range r {
+			if values[i] = []byte(cell.Text); cell.Null {
+				values[i] = nil
+			}
+		}
+		if err := out.Row(values); err != nil {
+			return err
+		}
+	}
+	return out.Finish(wire.OK{}, more)
+}

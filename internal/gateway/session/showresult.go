@@ -1,0 +1,250 @@
+package session
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// TextResult is a result set in which all columns are text.
+type TextResult struct {
+	Names []string
+	Rows  [][]TextValue
+}
+
+// TextValue is one value in a TextResult.
+type TextValue struct {
+	Text string
+	Null bool
+}
+
+// newTextResult creates a TextResult without NULL values.
+func newTextResult(names []string, rows ...[]string) *TextResult {
+	t := &TextResult{Names: names}
+	for _, r := range rows {
+		cells := make([]TextValue, len(r))
+		for i, v := range r {
+			cells[i].Text = v
+		}
+		t.Rows = append(t.Rows, cells)
+	}
+	return t
+}
+
+// SingleColumnResult creates a result with one column and one row per value.
+func SingleColumnResult(name string, values ...string) *TextResult {
+	t := &TextResult{Names: []string{name}}
+	for _, v := range values {
+		t.Rows = append(t.Rows, []TextValue{{Text: v}})
+	}
+	return t
+}
+
+// PlanResult formats a statement's plan. If to is not nil, it adds the single shard that the statement is routed to.
+func PlanResult(p *plan.Plan, to *discovery.Shard) *TextResult {
+	lines := strings.Split(strings.TrimRight(p.Explain(), "\n"), "\n")
+	if to != nil {
+		where := to.Keyspace.Name + "/" + to.Name
+		if to.Primary != nil {
+			where += " at " + to.Primary.Alias
+		}
+		lines = append(lines, "to "+where)
+	}
+	return SingleColumnResult("plan", lines...)
+}
+
+// ShowContext is the input for SHOW statements that describe the whole cluster, which the gateway answers without querying a server. Clients, Pools and Plans are called only when needed.
+type ShowContext struct {
+	Snapshot *discovery.Snapshot
+	Keyspace string // current keyspace; "" if none
+	User     string
+	Warnings []backend.Warning          // from the last statement
+	Visible  func(keyspace string) bool // filters keyspaces for the user; nil allows all
+	Clients  func() []clients.Info
+	Pools    func() map[string]pool.Stats // by server
+	Plans    func() int                   // number of cached plans
+}
+
+// ShowKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
+func ShowKind(st *parse.ShowStmt) string {
+	return strings.ToUpper(strings.Join(strings.Fields(st.What), " "))
+}
+
+// IsLocalShow reports whether LocalShow handles st.
+func IsLocalShow(st *parse.ShowStmt) bool {
+	_, ok := showHandlers[ShowKind(st)]
+	return ok || isReplicationShow(ShowKind(st))
+}
+
+// showHandlers maps the result of ShowKind to its handler. It is read-only.
+var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResult{
+	"DATABASES": showDatabases, "SCHEMAS": showDatabases, "KEYSPACES": showDatabases,
+	"WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(f.Warnings) },
+	"ERRORS":   func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(onlyErrors(f.Warnings)) },
+	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
+	},
+	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
+	},
+	"PROCESSLIST":       func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 100) },
+	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 0) },
+	"GRANTS":            showGrants,
+	"VSCHEMA TABLES":    showVSchemaTables,
+	"VSCHEMA VINDEXES":  showVindexes,
+	"PELORUS KEYSPACES": showKeyspaces,
+	"PELORUS SHARDS":    showShards,
+	"PELORUS TABLETS":   showTablets,
+	"PELORUS POOLS":     showPools,
+	"PELORUS PLANS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return SingleColumnResult("Plans", strconv.Itoa(f.Plans()))
+	},
+}
+
+// isReplicationShow reports whether a SHOW statement is about binlogs or replication. These apply only to individual servers: the cluster as a whole has no binlog and no replication source.
+func isReplicationShow(what string) bool {
+	switch what {
+	case "MASTER STATUS", "BINARY LOG STATUS", "BINARY LOGS", "MASTER LOGS", "SLAVE STATUS", "REPLICA STATUS",
+		"ALL SLAVES STATUS", "SLAVE HOSTS", "REPLICAS":
+		return true
+	}
+	return false
+}
+
+// LocalShow returns the result of a statement for which IsLocalShow is true.
+func LocalShow(st *parse.ShowStmt, f *ShowContext) *TextResult {
+	if show := showHandlers[ShowKind(st)]; show != nil {
+		return show(st, f)
+	}
+	return newTextResult([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
+}
+
+func showDatabases(st *parse.ShowStmt, f *ShowContext) *TextResult {
+	hidden := func(keyspace string) bool { return f.Visible != nil && !f.Visible(keyspace) }
+	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema", "mysql", "sys")
+	slices.Sort(names)
+	title := "Database"
+	if st.HasLike {
+		title += " (" + st.Like + ")"
+		names = slices.DeleteFunc(names, func(n string) bool { return !matchLike(n, st.Like) })
+	}
+	return SingleColumnResult(title, names...)
+}
+
+func onlyErrors(ws []backend.Warning) []backend.Warning {
+	return slices.DeleteFunc(slices.Clone(ws), func(w backend.Warning) bool { return w.Level != "Error" })
+}
+
+func showWarnings(ws []backend.Warning) *TextResult {
+	t := newTextResult([]string{"Level", "Code", "Message"})
+	for _, w := range ws {
+		t.Rows = append(t.Rows, []TextValue{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
+	}
+	return t
+}
+
+// showProcesslist truncates statement text to length characters; 0 means no limit.
+func showProcesslist(list []clients.Info, length int) *TextResult {
+	t := newTextResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
+	for _, c := range list {
+		state, text := "", []rune(strings.ToValidUTF8(c.Text, "?"))
+		if length > 0 && len(text) > length {
+			text = text[:length]
+		}
+		if c.Command != "Sleep" {
+			state = "executing"
+		}
+		t.Rows = append(t.Rows, []TextValue{
+			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host}, {Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
+			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
+		})
+	}
+	return t
+}
+
+func showGrants(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	return SingleColumnResult("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
+}
+
+func showVSchemaTables(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	t := SingleColumnResult("Tables")
+	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
+		for _, x := range ks.Tables() {
+			t.Rows = append(t.Rows, []TextValue{{Text: x.Name}})
+		}
+	}
+	return t
+}
+
+func showVindexes(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	var rows [][]string
+	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
+		for _, t := range ks.Tables() {
+			for _, cv := range t.ColumnVindexes {
+				rows = append(rows, []string{t.Name, strings.Join(cv.Columns, ", "), cv.Vindex.Name(), cv.Vindex.Type()})
+			}
+		}
+	}
+	return newTextResult([]string{"Table", "Columns", "Name", "Type"}, rows...)
+}
+
+func showKeyspaces(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	var rows [][]string
+	for _, n := range f.Snapshot.Names() {
+		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
+	}
+	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
+}
+
+// servingShards returns the serving shards of all keyspaces, in order.
+func servingShards(snap *discovery.Snapshot) []*discovery.Shard {
+	var all []*discovery.Shard
+	for _, n := range snap.Names() {
+		all = append(all, snap.Keyspaces[n].Shards...)
+	}
+	return all
+}
+
+func showShards(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	var rows [][]string
+	for _, sh := range servingShards(f.Snapshot) {
+		primary := cmp.Or(sh.Primary, &discovery.Endpoint{})
+		rows = append(rows, []string{sh.Keyspace.Name, sh.Name, strconv.FormatUint(sh.Term, 10), primary.Alias, primary.Addr, strconv.Itoa(len(sh.Replicas))})
+	}
+	return newTextResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
+}
+
+func showTablets(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	var rows [][]string
+	for _, sh := range servingShards(f.Snapshot) {
+		if sh.Primary != nil {
+			rows = append(rows, []string{sh.Primary.Alias, sh.Keyspace.Name, sh.Name, "primary", sh.Primary.Addr})
+		}
+		for _, r := range sh.Replicas {
+			rows = append(rows, []string{r.Alias, sh.Keyspace.Name, sh.Name, r.Type, r.Addr})
+		}
+	}
+	return newTextResult([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
+}
+
+func showPools(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	var rows [][]string
+	stats := f.Pools()
+	for _, n := range slices.Sorted(maps.Keys(stats)) {
+		st := stats[n]
+		rows = append(rows, []string{n, strconv.Itoa(st.Open), strconv.Itoa(st.Idle), strconv.Itoa(st.Waiting),
+			fmt.Sprint(st.Dials), fmt.Sprint(st.Resets), fmt.Sprint(st.Waits), fmt.Sprint(st.Timeouts)})
+	}
+	return newTextResult([]string{"Server", "Open", "Idle", "Waiting", "Dials", "Resets", "Waits", "Timeouts"}, rows...)
+}

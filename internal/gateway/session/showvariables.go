@@ -1,0 +1,59 @@
+package session
+
+import (
+	"strconv"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// ShowVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values that describe that server rather than the cluster.
+type ShowVariablesSink struct {
+	exec.Sink
+	Version     string        // as announced to clients
+	WaitTimeout time.Duration // the session's idle timeout
+	MaxPacket   int           // maximum command size in bytes
+}
+
+// Row forwards one variable, overriding its value if necessary.
+func (v *ShowVariablesSink) Row(values [][]byte) error {
+	if len(values) == 2 {
+		name := string(values[0])
+		if text, ok := v.override(name); ok {
+			values[1] = []byte(text)
+		}
+		if n, err := strconv.Atoi(string(values[1])); name == "max_allowed_packet" && err == nil && n > v.MaxPacket {
+			values[1] = strconv.AppendInt(nil, int64(v.MaxPacket), 10)
+		}
+	}
+	return v.Sink.Row(values)
+}
+
+func (v *ShowVariablesSink) override(name string) (string, bool) {
+	switch name {
+	case "gtid_mode", "read_only", "super_read_only", "offline_mode":
+		return "OFF", true
+	case "gtid_executed", "gtid_purged", "gtid_binlog_pos", "gtid_current_pos", "gtid_slave_pos":
+		return "", true
+	case "version":
+		return rewrite.ShownVersion(v.Version), true
+	case "version_comment":
+		return "Pelorus", true
+	case "hostname":
+		return "pelorus", true
+	case "wait_timeout":
+		return strconv.Itoa(int(v.WaitTimeout.Seconds())), true
+	}
+	return "", false
+}
+
+// RawRow decodes a row and passes it to Row.
+func (v *ShowVariablesSink) RawRow(row []byte) error {
+	values, err := wire.ParseTextRow(row, nil)
+	if err != nil {
+		return err
+	}
+	return v.Row(values)
+}

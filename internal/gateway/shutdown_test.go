@@ -1,0 +1,141 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// testTimeout is how long a test waits for an expected event.
+const testTimeout = 30 * time.Second
+
+// TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and lets existing clients finish their statements and transactions.
+func TestShutdownDrainsClients(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = testTimeout })
+			d := b.open(t, "main", "")
+			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
+			idle, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
+			mustExec(t, inTxn, "BEGIN")
+			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
+			slow := make(chan error, 1)
+			go func() {
+				_, err := busy.Exec(context.Background(), "INSERT INTO t SELECT 2 FROM (SELECT SLEEP(5)) s")
+				slow <- err
+			}()
+			b.waitFor(t, "the slow statement on its server", func() bool {
+				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT INTO t SELECT%'") == "1\n"
+			})
+
+			b.stop()
+			expectShutdownNotice(t, idle)
+			if err := <-slow; err != nil {
+				t.Errorf("in-flight statement: %v", err)
+			}
+			expectShutdownError(t, busy)
+			if late, err := b.dialAs("main", "root", ""); err == nil {
+				t.Error("a new client was accepted during shutdown")
+				_ = late.Close()
+			}
+			mustExec(t, inTxn, "INSERT INTO t VALUES (3)")
+			mustExec(t, inTxn, "COMMIT")
+			expectShutdownNotice(t, inTxn)
+			b.waitStopped(t)
+			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t ORDER BY id"); got != "1\n2\n3\n" {
+				t.Errorf("the rows are %q", got)
+			}
+		})
+	}
+}
+
+// TestShutdownDisconnectsAfterDrainTime checks that a client that exceeds the drain time is disconnected and its transaction is rolled back.
+func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = 50 * time.Millisecond })
+			d := b.open(t, "main", "")
+			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
+			inTxn := b.dial(t, "main")
+			mustExec(t, inTxn, "BEGIN")
+			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
+			b.stop()
+			b.waitStopped(t)
+			if _, err := inTxn.Exec(t.Context(), "COMMIT"); err == nil {
+				t.Error("COMMIT succeeded after the gateway stopped")
+			}
+			b.waitFor(t, "the end of the transaction", func() bool {
+				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.innodb_trx") == "0\n"
+			})
+			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t"); got != "" {
+				t.Errorf("the rows are %q", got)
+			}
+		})
+	}
+}
+
+// waitFor waits until cond returns true.
+func (b *fixture) waitFor(t *testing.T, what string, cond func() bool) {
+	t.Helper()
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for deadline := time.Now().Add(testTimeout); !cond(); <-tick.C {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// waitStopped waits for the gateway to stop.
+func (b *fixture) waitStopped(t *testing.T) {
+	t.Helper()
+	select {
+	case err := <-b.done:
+		b.done <- err
+		if err != nil {
+			t.Errorf("gateway stopped with error: %v", err)
+		}
+	case <-time.After(testTimeout):
+		t.Fatal("gateway did not stop")
+	}
+}
+
+// expectShutdownError checks that a statement fails with the gateway shutdown error.
+func expectShutdownError(t *testing.T, c *client.Conn) {
+	t.Helper()
+	_, err := c.Exec(t.Context(), "INSERT INTO t VALUES (100)")
+	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != errcode.Force(errcode.New(errcode.GatewayShutdown)).Errno() {
+		t.Errorf("statement during shutdown: got %v, want the shutdown error", err)
+	}
+}
+
+// expectShutdownNotice checks that the gateway sends an unsolicited shutdown error and then closes the connection.
+func expectShutdownNotice(t *testing.T, c *client.Conn) {
+	t.Helper()
+	w := c.Wire()
+	if err := w.NetConn().SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
+		t.Fatal(err)
+	}
+	w.SetSeq(0)
+	b, err := w.ReadPacket()
+	if err != nil {
+		t.Fatalf("read shutdown notice: %v", err)
+	}
+	my, err := wire.ParseErr(b)
+	if err != nil {
+		t.Fatalf("parse shutdown notice: %v", err)
+	}
+	if want := errcode.Force(errcode.New(errcode.GatewayShutdown)); my.Errno != want.Errno() || my.Message != want.Error() {
+		t.Errorf("shutdown notice is %v, want %v", my, want)
+	}
+	if _, err := w.ReadPacket(); !errors.Is(err, io.EOF) {
+		t.Errorf("read after shutdown notice: got %v, want EOF", err)
+	}
+}

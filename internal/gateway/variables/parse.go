@@ -1,0 +1,146 @@
+package variables
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// HandshakeNames converts the collation ID from a client's handshake into a clause for SetNames. It returns "" if pooled connections already use that collation. An ID that the server flavor does not know means utf8mb4_general_ci.
+func HandshakeNames(id uint8, mariaDB bool) string {
+	const generalUTF8MB4, newestUTF8MB4 = 45, 255
+	if id == generalUTF8MB4 || id == 0 {
+		return ""
+	}
+	flavor := gtid.MySQL
+	if mariaDB {
+		flavor = gtid.MariaDB
+	}
+	c, ok := value.CollationByID(flavor, uint16(id))
+	if !ok || CheckClientCharset(c.Charset) != nil {
+		return ""
+	}
+	if id == newestUTF8MB4 { // unknown to MySQL 5.7, and the default in later versions
+		return "NAMES '" + c.Charset + "'"
+	}
+	return "NAMES '" + c.Charset + "' COLLATE '" + c.Name + "'"
+}
+
+// CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the default. It rejects character sets in which a multibyte character can contain a quote or backslash byte, because the gateway and the server would disagree on where a string ends. It also rejects anything that is not a known name, because servers accept numbers and other spellings of the unsafe names.
+func CheckClientCharset(charset string) error {
+	switch name := strings.ToLower(strings.Trim(charset, "'\"")); name {
+	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7", "cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
+		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman", "swe7", "tis620", "eucjpms", "euckr", "gb2312", "ujis":
+		return nil
+	case "big5", "cp932", "gb18030", "gbk", "sjis", "ucs2", "utf16", "utf16le", "utf32":
+		return &wire.MySQLError{Errno: 1231, State: "42000", Message: "Variable 'character_set_client' can't be set to the value of '" + name + "': the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set"}
+	default:
+		return &wire.MySQLError{Errno: 1115, State: "42000", Message: fmt.Sprintf("Unknown character set: '%.64s'", name)}
+	}
+}
+
+// NamesClause converts SET NAMES or SET CHARACTER SET into a clause for SetNames.
+func NamesClause(st *parse.SetStmt) string {
+	if len(st.Args) == 0 || strings.EqualFold(st.Args[0], "DEFAULT") {
+		return ""
+	}
+	q := func(v string) string { return "'" + strings.NewReplacer("'", "", `\`, "").Replace(v) + "'" }
+	c := st.Special + " " + q(st.Args[0])
+	if len(st.Args) > 1 && st.Args[1] != "" {
+		c += " COLLATE " + q(st.Args[1])
+	}
+	return c
+}
+
+// ConstantText returns the SQL text of a value that needs no evaluation. DEFAULT yields "", and a bare word is returned unchanged. ok is false for other expressions and for text with a backslash. Settings are applied to connections under a different sql_mode than the session's, where such a string could end at a different position.
+func ConstantText(e parse.Expr, sql []byte) (text string, ok bool) {
+	switch v := e.(type) {
+	case nil, *parse.Default:
+		return "", true
+	case *parse.Literal:
+		text = string(v.Text(sql))
+		return text, !strings.Contains(text, `\`)
+	case *parse.ColumnRef:
+		text = string(v.Text(sql)) // a bare word: ON, utf8mb4, ANSI
+		return text, !strings.Contains(text, `\`)
+	case *parse.Unary:
+		if lit, ok := v.Expr.(*parse.Literal); ok && v.Op == "-" {
+			return "-" + string(lit.Text(sql)), true
+		}
+	}
+	return "", false
+}
+
+// CheckStatementSet rejects non-constant values in SET STATEMENT, because MariaDB 10.11 crashes when it prepares some of them. It accepts all other statements.
+func CheckStatementSet(stmt parse.Statement) error {
+	st, ok := stmt.(*parse.SetStmt)
+	if !ok || st.Special != "STATEMENT" {
+		return nil
+	}
+	for i := range st.Items {
+		e := st.Items[i].Value
+		if u, ok := e.(*parse.Unary); ok {
+			e = u.Expr
+		}
+		switch v := e.(type) {
+		case nil, *parse.Literal, *parse.Default:
+		case *parse.ColumnRef:
+			switch strings.ToUpper(v.Name.Name) {
+			case "ON", "OFF":
+				continue
+			}
+			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name, v.Name.Name+" (SET STATEMENT takes constants)")
+		default:
+			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name, "an expression (SET STATEMENT takes constants)")
+		}
+	}
+	return nil
+}
+
+// ParseBool parses the value of a boolean system variable as MySQL does.
+func ParseBool(name, v string) (bool, error) {
+	switch strings.ToUpper(strings.Trim(v, "'\"")) {
+	case "1", "ON", "TRUE", "":
+		return true, nil
+	case "0", "OFF", "FALSE":
+		return false, nil
+	}
+	return false, &wire.MySQLError{Errno: 1231, State: "42000", Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, v)}
+}
+
+// ApplySQLMode returns mode with the parser flags set from a value of @@sql_mode.
+func ApplySQLMode(mode parse.Mode, sqlMode string) parse.Mode {
+	words := strings.Split(strings.ToUpper(sqlMode), ",")
+	has := func(m string) bool { return slices.Contains(words, m) }
+	mode.ANSIQuotes = has("ANSI_QUOTES")
+	mode.NoBackslashEscapes = has("NO_BACKSLASH_ESCAPES")
+	mode.PipesAsConcat = has("PIPES_AS_CONCAT")
+	mode.IgnoreSpace = has("IGNORE_SPACE")
+	mode.HighNotPrecedence = has("HIGH_NOT_PRECEDENCE")
+	return mode
+}
+
+// SetTransaction applies the characteristics of SET SESSION TRANSACTION to the variables.
+func (v *SystemVars) SetTransaction(characteristics []string, mariaDB bool) {
+	prefix := "transaction_"
+	if mariaDB {
+		prefix = "tx_"
+	}
+	for _, c := range characteristics {
+		switch c {
+		case "READ ONLY":
+			v.Set(prefix+"read_only", "1")
+		case "READ WRITE":
+			v.Set(prefix+"read_only", "0")
+		default:
+			level := strings.ReplaceAll(strings.TrimPrefix(c, "ISOLATION LEVEL "), " ", "-")
+			v.Set(prefix+"isolation", "'"+level+"'")
+		}
+	}
+}

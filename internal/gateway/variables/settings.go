@@ -1,0 +1,125 @@
+package variables
+
+import (
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+)
+
+// SystemVars holds the session's system variables that differ from the defaults of a new connection. The zero value has no differences. Changing a copy does not affect the original.
+type SystemVars struct {
+	names string // the NAMES or CHARACTER SET clause; "" for the default
+	list  []systemVar
+}
+
+type systemVar struct {
+	name  string // lower case
+	value string // SQL text
+}
+
+// Set sets the variable with the given lower-case name to a SQL value. An empty value restores the default.
+func (v *SystemVars) Set(name, value string) {
+	i := slices.IndexFunc(v.list, func(s systemVar) bool { return s.name == name })
+	switch {
+	case i >= 0 && value == "":
+		v.list = slices.Delete(slices.Clone(v.list), i, i+1)
+	case i >= 0:
+		v.list = slices.Clone(v.list)
+		v.list[i].value = value
+	case value != "":
+		v.list = append(slices.Clone(v.list), systemVar{name, value})
+		slices.SortFunc(v.list, func(a, b systemVar) int { return strings.Compare(a.name, b.name) })
+	}
+}
+
+// SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An empty clause restores the default.
+func (v *SystemVars) SetNames(clause string) {
+	v.names = clause
+	v.list = slices.DeleteFunc(slices.Clone(v.list), func(s systemVar) bool { return isSetByNames(s.name) })
+}
+
+// Value returns a variable's SQL value, or "" if it has its default.
+func (v *SystemVars) Value(name string) string {
+	for _, s := range v.list {
+		if s.name == name {
+			return s.value
+		}
+	}
+	return ""
+}
+
+// baseNames is the character set of every pooled connection after login.
+const baseNames = "NAMES utf8mb4 COLLATE utf8mb4_general_ci"
+
+// SQL returns the SET statement that applies these variables to a new connection.
+func (v *SystemVars) SQL() string {
+	var b strings.Builder
+	b.WriteString("SET ")
+	if v.names == "" {
+		b.WriteString(baseNames)
+	} else {
+		b.WriteString(v.names)
+	}
+	for _, s := range v.list {
+		b.WriteString(", SESSION ")
+		b.WriteString(s.name)
+		b.WriteString(" = ")
+		b.WriteString(s.value)
+	}
+	return b.String()
+}
+
+// ChangeSQL returns the SET statement that changes a connection from v to next.
+func (v *SystemVars) ChangeSQL(next *SystemVars) string {
+	var b strings.Builder
+	b.WriteString(next.SQL())
+	for _, s := range v.list {
+		gone := !slices.ContainsFunc(next.list, func(o systemVar) bool { return o.name == s.name })
+		if gone && !isSetByNames(s.name) {
+			b.WriteString(", SESSION " + s.name + " = DEFAULT")
+		}
+	}
+	return b.String()
+}
+
+// isSetByNames reports whether SET NAMES changes the variable.
+func isSetByNames(name string) bool {
+	switch name {
+	case "character_set_client", "character_set_results", "character_set_connection", "collation_connection":
+		return true
+	}
+	return false
+}
+
+// maxSettings limits the intern table. A full table is cleared, which only causes additional connection resets.
+const maxSettings = 10_000
+
+// SettingsTable interns settings, so that sessions with equal variables can share connections. It is safe for concurrent use.
+type SettingsTable struct {
+	mu sync.Mutex
+	m  map[string]*pool.Settings
+}
+
+// NewSettingsTable creates an empty table.
+func NewSettingsTable() *SettingsTable { return &SettingsTable{m: map[string]*pool.Settings{}} }
+
+// Intern returns the canonical pool settings for v, or nil if v has only defaults.
+func (t *SettingsTable) Intern(v *SystemVars) *pool.Settings {
+	if (v.names == "" || v.names == baseNames) && len(v.list) == 0 {
+		return nil
+	}
+	sql := v.SQL()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if s := t.m[sql]; s != nil {
+		return s
+	}
+	if len(t.m) >= maxSettings {
+		t.m = map[string]*pool.Settings{}
+	}
+	s := &pool.Settings{SQL: sql, Key: sql}
+	t.m[sql] = s
+	return s
+}

@@ -1,0 +1,36 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// commitPollInterval is how often in-flight cross-shard commits are polled.
+const commitPollInterval = 5 * time.Millisecond
+
+// WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a server. If their gateway has crashed, the agents complete them from the redo records. It checks at least once and fails after timeout.
+func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout time.Duration) error {
+	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo"
+	_, rows, err := conn.QueryAll(ctx, list)
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	ids := make([]string, len(rows))
+	for i, r := range rows {
+		ids[i] = value.String(r[0].String())
+	}
+	for deadline := time.Now().Add(timeout); ; {
+		_, rows, err := conn.QueryAll(ctx, list+" WHERE txn_id IN ("+strings.Join(ids, ", ")+")")
+		if err != nil || len(rows) == 0 {
+			return err
+		}
+		if time.Now().After(deadline) || !sleep(ctx, commitPollInterval) {
+			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction list` shows those that are stuck", len(rows), rows[0][0])
+		}
+	}
+}

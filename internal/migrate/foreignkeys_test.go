@@ -1,0 +1,69 @@
+package migrate_test
+
+import (
+	"strings"
+	"testing"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// TestCheckForeignKeys checks that parent and child rows must move to the same shard.
+func TestCheckForeignKeys(t *testing.T) {
+	by := func(table, column string) *reshardv1.MovedTable {
+		p := &reshardv1.Placement{Vindex: proto.String("xxhash"), Columns: []string{column}}
+		if column == "" {
+			p = nil
+		}
+		return &reshardv1.MovedTable{Name: &table, OnTargets: p}
+	}
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		run := func(sql string) {
+			t.Helper()
+			if _, err := c.Exec(t.Context(), sql); err != nil {
+				t.Fatalf("%s: %v", sql, err)
+			}
+		}
+		query := func(sql string) (out [][]string, err error) {
+			_, rows, err := c.QueryAll(t.Context(), sql)
+			for _, r := range rows {
+				texts := make([]string, len(r))
+				for i, v := range r {
+					texts[i] = v.String()
+				}
+				out = append(out, texts)
+			}
+			return out, err
+		}
+		try := func(want string, sharded bool, list ...*reshardv1.MovedTable) {
+			t.Helper()
+			if err := migrate.CheckForeignKeys(query, "shop", list, sharded); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+				t.Errorf("%v: %v, want %q", list, err, want)
+			}
+		}
+		run("CREATE DATABASE shop")
+		run("CREATE DATABASE other")
+		run("CREATE TABLE shop.customer (id INT PRIMARY KEY)")
+		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) REFERENCES customer (id))")
+		try("buys links table orders to customer, and the vschema places their rows on different shards", true, by("customer", "id"), by("orders", "id"))
+		try("", false, by("customer", "id"), by("orders", "id"))
+		try("", true, by("customer", "id"), by("orders", "customer"))
+		try("", true, by("customer", ""), by("orders", "id"))
+		try("links table shop.orders to shop.customer; move both", true, by("orders", "id"))
+		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY (orders) REFERENCES orders (id))")
+		try("", true, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
+		try("part links table item to orders", true, by("customer", ""), by("orders", "tenant"), by("item", "id"))
+		run("DROP TABLE shop.item")
+		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES shop.customer (id))")
+		try("same links table other.customer to shop.customer", true, by("customer", "id"), by("orders", "customer"))
+	})
+}

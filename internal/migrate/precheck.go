@@ -1,0 +1,204 @@
+package migrate
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+
+	"connectrpc.com/connect"
+)
+
+const (
+	// agentCallTimeout limits one RPC to an agent. pollInterval is the base interval for polling.
+	agentCallTimeout, pollInterval = 2 * time.Second, 5 * time.Millisecond
+)
+
+func (j *Job) maxLag() time.Duration {
+	if d := j.Switching.GetMaxLag(); d != nil {
+		return d.AsDuration()
+	}
+	return DefaultLag
+}
+
+// precheck rejects a cutover while the copy is incomplete or a stream is stalled.
+func (j *Job) precheck(ctx context.Context, w *run.Work) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil {
+		return err
+	}
+	if err := w.Set(factGeneration, workflow.Number(int64(m.GetGeneration()))); err != nil {
+		return err
+	}
+	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
+		return run.Permanent(errcode.New(errcode.RefusedByState, "cannot switch traffic: reverse replication was abandoned with --force-unreachable, so the other shards lack recent writes; run `complete` if the targets are serving, or `cancel` otherwise"))
+	}
+	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING && !w.Dry() {
+		return run.Permanent(errcode.New(errcode.RefusedByState, "the workflow's streams are stopped; run `resume` first"))
+	}
+	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
+		return err
+	}
+	if err := j.checkVindexesUnchanged(ctx, m); err != nil {
+		return err
+	}
+	for _, e := range m.GetSources() {
+		if err := j.checkStreamHealthy(ctx, m, e); err != nil {
+			return err
+		}
+	}
+	if err := j.checkCopyComplete(ctx, w, m); err != nil {
+		return err
+	}
+	if err := j.checkMergeVerified(w, m); err != nil {
+		return err
+	}
+	return j.waitCaughtUp(ctx, w, j.maxLag())
+}
+
+// reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes only briefly.
+func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
+	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
+		return err
+	}
+	return j.waitCaughtUp(ctx, w, j.maxLag())
+}
+
+// checkStreamHealthy returns an error if the stream from a source is stalled.
+func (j *Job) checkStreamHealthy(ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd) error {
+	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
+	if err != nil {
+		return err
+	}
+	s, err := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
+	switch {
+	case err != nil:
+		return fmt.Errorf("read status of the stream from %s: %w", p.Path(), err)
+	case s.GetError() == "":
+		return nil
+	}
+	err = errcode.New(errcode.RefusedByState, fmt.Sprintf("the stream from %s is stalled: %s", p.Path(), s.GetError()))
+	if s.GetErrorPermanent() {
+		return run.Permanent(err)
+	}
+	return err
+}
+
+// StreamStatus returns the status of a movement's stream from the agent of a source primary. The status is empty if the stream has not started.
+func StreamStatus(ctx context.Context, agent interface {
+	GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error)
+}, m *reshardv1.Movement) (*tabletv1.StreamStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
+	defer cancel()
+	resp, err := agent.GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range resp.Msg.GetStatus().GetStreams().GetList() {
+		if s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration() {
+			return s, nil
+		}
+	}
+	return &tabletv1.StreamStatus{}, nil
+}
+
+// checkCopyComplete returns an error until the copy phase has finished on all targets.
+func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
+	into, err := move.StreamsInto(m)
+	if err != nil || w.Dry() {
+		return err
+	}
+	return j.Each(ctx, w, m.GetTargets(), "check that the copy is complete", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+		for _, source := range into[at] {
+			id := move.StreamID(m, source)
+			_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
+			if err != nil {
+				return err
+			}
+			var p copier.Progress
+			if len(rows) == 1 && rows[0][2].String() != "" {
+				if err := json.Unmarshal([]byte(rows[0][2].String()), &p); err != nil {
+					return run.Permanent(fmt.Errorf("parse progress of stream %s: %w", id, err))
+				}
+			}
+			if !p.Done {
+				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("not all rows of %s are copied yet; see `show %s`", m.GetSources()[source].GetShard(), j.ID)))
+			}
+		}
+		return nil
+	})
+}
+
+// waitCaughtUp waits until the targets reach the current positions of the sources.
+func (j *Job) waitCaughtUp(ctx context.Context, w *run.Work, timeout time.Duration) error {
+	return j.withSessions(ctx, w, func(s *Sessions, ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		if err := s.WaitCaughtUp(ctx); err != nil {
+			return fmt.Errorf("the streams are more than %s behind: %w", timeout, err)
+		}
+		return nil
+	})
+}
+
+// withSessions calls do with sessions on all source and target primaries.
+func (j *Job) withSessions(ctx context.Context, w *run.Work, do func(*Sessions, context.Context) error) error {
+	m, err := j.movementOrPlan(ctx, w)
+	if err != nil || w.Dry() {
+		return err
+	}
+	s, err := j.openSessions(ctx, m, false)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	return do(s, ctx)
+}
+
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// Await polls ok until it returns nil or a permanent error. If ctx is done first, it returns the last error.
+func Await(ctx context.Context, ok func() error) error {
+	for {
+		err := ok()
+		if err == nil || run.IsPermanent(err) {
+			return err
+		}
+		if !sleep(ctx, 10*pollInterval) {
+			return errors.Join(err, ctx.Err())
+		}
+	}
+}
+
+// checkMergeVerified rejects the cutover of a merge unless the rows were verified earlier or will be verified now. A row that moved between source shards during the copy could otherwise be missing unnoticed.
+func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
+	into, err := move.StreamsInto(m)
+	compares := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
+	if err != nil || compares || m.GetGeneration() > 1 || !slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
+		return err
+	}
+	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) {
+		return nil
+	}
+	return run.Permanent(errcode.New(errcode.RefusedByState, "a merge of several shards must be verified before switching traffic; run `verify` first"))
+}

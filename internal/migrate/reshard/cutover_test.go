@@ -1,0 +1,24 @@
+package reshard
+
+import (
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/presence"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// TestAcceptsWrites checks that a status without the account lock or read_only field does not count as writable.
+func TestAcceptsWrites(t *testing.T) {
+	open := &tabletv1.FullStatus{AppAccountLocked: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)}}
+	if !acceptsWrites(open) {
+		t.Fatal("a writable primary was reported as not writable")
+	}
+	for _, path := range presence.Paths(open) {
+		less := proto.CloneOf(open)
+		if presence.Hide(less, path); !proto.Equal(less, open) && acceptsWrites(less) {
+			t.Errorf("reported as writable without %v", path)
+		}
+	}
+}

@@ -1,0 +1,265 @@
+// Package cdc converts the binlog of one server into change feed events. It filters rows by table, column and key range, and detects when another shard takes over from this one.
+//
+// Package tailer reads the binlog, and package changefeed merges the feeds of a keyspace's shards.
+package cdc
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// ErrFilter indicates that the request's filter cannot be applied to a table's rows.
+var ErrFilter = errors.New("cannot serve the change feed as requested")
+
+const (
+	// valueOverheadBytes is the memory overhead of each value and of each row.
+	valueOverheadBytes = 80
+	// maxCachedViews limits the cache of table descriptions, which grows with each DDL statement.
+	maxCachedViews = 10_000
+)
+
+// Changes holds the matching changes of one transaction.
+type Changes struct {
+	Rows []*changev1.Rows
+	// Successor is the value for ReadChangesResponse.Successor. It is usually nil.
+	Successor *changev1.ShardPosition
+}
+
+// Filter selects changes. Only MatchesStatement is safe for concurrent use.
+type Filter struct {
+	req      *changev1.ReadChangesRequest
+	keyRange vindex.KeyRange
+	describe func(database, table string) (*move.Table, error)
+	views    map[*event.Table]*tableView
+	scratch  [64]byte
+}
+
+// tableView describes how the rows of a table are presented.
+type tableView struct {
+	columns []*changev1.Column
+	// positions holds the index of each column in a binlog row.
+	positions []int
+	// placement is nil unless rows are filtered by keyspace ID.
+	placement *move.Placement
+}
+
+// NewFilter creates the filter for a request. describe returns the current definition of a table, or nil if it was dropped.
+func NewFilter(req *changev1.ReadChangesRequest, describe func(database, table string) (*move.Table, error)) (*Filter, error) {
+	keys, err := vindex.ParseShardName(cmp.Or(req.GetKeyRange(), "-"))
+	if err != nil {
+		return nil, fmt.Errorf("%w: invalid key range: %w", ErrFilter, err)
+	}
+	return &Filter{req: req, keyRange: keys, describe: describe, views: map[*event.Table]*tableView{}}, nil
+}
+
+// tableFilter reports whether the request includes a table, and returns the table's filter if it has one.
+func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
+	if database != f.req.GetDatabase() {
+		return nil, false
+	}
+	for _, t := range f.req.GetTables() {
+		if t.GetName() == table {
+			return t, true
+		}
+	}
+	return nil, f.req.GetAllTables()
+}
+
+// Decode implements tailer.Config.Decode. Its errors wrap ErrFilter, an event decoding error or an error from describe.
+func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
+	isNewStream := rows.Change == event.Insert && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
+	spec, wanted := f.tableFilter(rows.Table.Database, rows.Table.Name)
+	if !wanted && !isNewStream {
+		return changes, 0, nil
+	}
+	v, err := f.view(rows.Table, spec)
+	if err != nil {
+		return changes, 0, err
+	}
+	out := &changev1.Rows{Table: &rows.Table.Name, Columns: v.columns}
+	for rows.Next() {
+		c := &changev1.Change{}
+		var before, after int
+		if c.Before, before, err = f.row(v, rows.Before()); err != nil {
+			return changes, 0, err
+		}
+		if c.After, after, err = f.row(v, rows.After()); err != nil {
+			return changes, 0, err
+		}
+		if !equalRows(c.GetBefore(), c.GetAfter()) {
+			out.Changes, size = append(out.Changes, c), size+before+after
+		}
+	}
+	switch {
+	case len(out.Changes) == 0:
+	case isNewStream:
+		changes.Successor = parseSuccessor(out)
+	default:
+		changes.Rows = append(changes.Rows, out)
+	}
+	return changes, size, rows.Err()
+}
+
+func equalRows(a, b *changev1.Row) bool {
+	return (a == nil) == (b == nil) && slices.EqualFunc(a.GetValues(), b.GetValues(), func(x, y *changev1.Value) bool {
+		return (x.Text == nil) == (y.Text == nil) && bytes.Equal(x.Text, y.Text)
+	})
+}
+
+// parseSuccessor extracts the successor shard from a row inserted into move.StreamTable. See copier.SuccessorProgress.
+func parseSuccessor(rows *changev1.Rows) *changev1.ShardPosition {
+	row := map[string]string{}
+	for i, c := range rows.GetColumns() {
+		row[c.GetName()] = string(rows.GetChanges()[0].GetAfter().GetValues()[i].GetText())
+	}
+	var progress struct{ Since int64 }
+	if json.Unmarshal([]byte(row["progress"]), &progress) != nil || progress.Since == 0 {
+		return nil
+	}
+	_, shard, _ := strings.Cut(row["id"], "/")
+	position := row["position"]
+	return &changev1.ShardPosition{Shard: &shard, Position: &position, Since: &progress.Since}
+}
+
+// row converts a binlog row and returns its size in memory. It returns nil if r is nil or outside the key range.
+func (f *Filter) row(v *tableView, r *event.Row) (out *changev1.Row, size int, err error) {
+	if r == nil {
+		return nil, 0, nil
+	}
+	if v.placement != nil {
+		if id, ok, err := v.placement.KeyspaceIDFromEvent(r, f.scratch[:]); err != nil || !ok || !f.keyRange.Contains(id) {
+			return nil, 0, err
+		}
+	}
+	out, size = &changev1.Row{Values: make([]*changev1.Value, len(v.positions))}, valueOverheadBytes
+	for i, at := range v.positions {
+		val := &changev1.Value{}
+		if !r.Has(at) {
+			return nil, 0, fmt.Errorf("%w: column %s is missing from the binlog: binlog_row_image must be FULL", ErrFilter, v.columns[i].GetName())
+		}
+		if !r.IsNull(at) {
+			if val.Text, err = r.AppendText([]byte{}, at); err != nil {
+				return nil, 0, err
+			}
+		}
+		out.Values[i], size = val, size+valueOverheadBytes+len(val.Text)
+	}
+	return out, size, nil
+}
+
+// view describes a table as it was when the row event was logged.
+func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, error) {
+	if v, known := f.views[t]; known {
+		return v, nil
+	}
+	current, err := f.describe(t.Database, t.Name)
+	if err != nil {
+		return nil, err
+	}
+	if err := define(t, current); err != nil {
+		return nil, err
+	}
+	v := &tableView{}
+	for at, c := range t.Columns {
+		if current.IsInternalColumn(c.Name) {
+			continue
+		}
+		if len(spec.GetColumns()) == 0 || slices.ContainsFunc(spec.GetColumns(), func(name string) bool { return strings.EqualFold(name, c.Name) }) {
+			v.positions, v.columns = append(v.positions, at), append(v.columns, column(&c))
+		}
+	}
+	if spec.GetPlacement() != nil && !f.keyRange.IsComplete() {
+		if v.placement, err = placement(t, spec); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrFilter, err)
+		}
+	}
+	if len(f.views) > maxCachedViews {
+		clear(f.views)
+	}
+	f.views[t] = v
+	return v, nil
+}
+
+// define adds column metadata to t from the current table definition, if that still matches. Otherwise the binlog itself must contain the column names.
+func define(t *event.Table, current *move.Table) error {
+	if current != nil && slices.EqualFunc(t.Columns[:min(len(t.Columns), len(current.Columns))], current.Columns, func(logged event.Column, defined move.Column) bool {
+		return logged.Charset == "" || logged.Charset == cmp.Or(defined.Charset, "binary") || logged.Kind() == value.KindJSON
+	}) && current.Define(t) == nil {
+		return nil
+	}
+	if !t.Defined() || t.Columns[0].Name == "" {
+		return fmt.Errorf("%w: table %s was altered since the event was logged, and the binlog has no column metadata; SET GLOBAL binlog_row_metadata = FULL and restart the feed without a cursor", ErrFilter, t.Name)
+	}
+	return nil
+}
+
+func column(c *event.Column) *changev1.Column {
+	name, charset := c.Name, c.Charset
+	switch c.Kind() {
+	case value.KindBit, value.KindBytes, value.KindGeometry, value.KindVector:
+		charset = "binary"
+	case value.KindString, value.KindEnum, value.KindSet:
+	default:
+		charset = ""
+	}
+	if charset == "" {
+		return &changev1.Column{Name: &name}
+	}
+	return &changev1.Column{Name: &name, Charset: &charset}
+}
+
+// vindexTypes maps value kinds to the column types that vindexes distinguish. Vindexes treat all other kinds as text.
+var vindexTypes = map[value.Kind]string{
+	value.KindInt: "bigint", value.KindUint: "bigint unsigned", value.KindYear: "year", value.KindDecimal: "decimal", value.KindFloat: "float", value.KindDouble: "double",
+	value.KindBit: "bit", value.KindBytes: "blob", value.KindString: "text",
+}
+
+// placement returns the Placement of a table, based on the columns in the binlog.
+func placement(t *event.Table, spec *changev1.TableFilter) (*move.Placement, error) {
+	columns := make([]move.Column, len(t.Columns))
+	for i, c := range t.Columns {
+		columns[i] = move.Column{Name: c.Name, Type: vindexTypes[c.Kind()], Charset: cmp.Or(c.Charset, "ascii")}
+	}
+	logged, err := move.NewTable(t.Database, t.Name, columns, nil)
+	if err != nil {
+		return nil, err
+	}
+	place, err := logged.PlacementFromProto(spec.GetPlacement())
+	if err != nil {
+		return nil, err
+	}
+	return place, place.CheckStreamable()
+}
+
+// accountStatement matches statements that may contain a password, even after leading comments.
+var accountStatement = regexp.MustCompile(`(?is)^(\s|/\*.*?\*/|(#|-- )[^\n]*\n)*(GRANT|REVOKE|SET\s+PASSWORD)\b|\bIDENTIFIED\s+(BY|WITH|VIA)\b`)
+
+// MatchesStatement reports whether a binlog statement, run with the given default database, may have changed a requested table. Account management statements never match.
+func (f *Filter) MatchesStatement(database, text string) bool {
+	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
+	if x, ok := parsed.(*parse.DDLStmt); ok {
+		return !x.Temporary && slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb) && slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+			_, wanted := f.tableFilter(cmp.Or(t.Schema.Name, database), t.Name.Name)
+			return wanted && (x.Object == "TABLE" || x.Object == "INDEX") || x.Object == "DATABASE" && t.Name.Name == f.req.GetDatabase()
+		})
+	}
+	verbs := []string{"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "TABLE"}
+	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) || accountStatement.MatchString(text) || move.IsWriteBlockStatement(text) {
+		return false
+	}
+	return (database == f.req.GetDatabase() || move.Mentions(text, f.req.GetDatabase())) &&
+		(f.req.GetAllTables() || slices.ContainsFunc(f.req.GetTables(), func(t *changev1.TableFilter) bool { return move.Mentions(text, t.GetName()) }))
+}

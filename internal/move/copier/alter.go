@@ -1,0 +1,346 @@
+package copier
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/ddl"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// OnDDL is the policy for a statement that alters or truncates a single copied table. Any other statement that affects a copied table stops the copier with ErrAltered.
+type OnDDL uint8
+
+// DDL policies.
+const (
+	// StopAtDDL stops the copier with ErrAltered after the targets have applied all earlier changes.
+	StopAtDDL OnDDL = iota
+	// ApplyDDL runs the statement on the targets and stops the copier with ErrRestart. A target with several sources runs it once, after it has arrived from every source.
+	ApplyDDL
+	// IgnoreDDL skips the statement. The first row that no longer matches the target table causes ErrAltered.
+	IgnoreDDL
+)
+
+// ErrRestart indicates that a DDL statement was applied to the targets. The caller must call Run again with the new table definitions.
+var ErrRestart = errors.New("DDL statement was applied to the targets")
+
+// barrierPollInterval is how often a stream checks whether the other sources have reached the same DDL statement.
+const barrierPollInterval = 100 * time.Millisecond
+
+// DDLState is a target's record of the DDL statements in a stream. DDL cannot commit atomically with the position, so each statement is recorded before it runs.
+type DDLState struct {
+	// Applied describes the executed statements, by table.
+	Applied map[string]AppliedDDL `json:"altered,omitempty"`
+	// Pending is the statement at which the stream is waiting, or nil.
+	Pending *PendingDDL `json:"altering,omitempty"`
+}
+
+// AppliedDDL holds the number of statements executed on a table and the digest of the last one.
+type AppliedDDL struct {
+	Count int    `json:"count"`
+	Last  string `json:"last"`
+}
+
+// PendingDDL is a statement that may or may not have been executed.
+type PendingDDL struct {
+	Table string `json:"table"`
+	// Position, Statement and Before are digests of the position before the statement, of its text, and of the table definition before it ran.
+	Position  string `json:"at"`
+	Statement string `json:"statement"`
+	Before    string `json:"before"`
+}
+
+// ddlEvent is a DDL statement to apply. It implements error because it must stop all work that uses the old table definition.
+type ddlEvent struct {
+	id    tailer.ID
+	at    time.Time
+	query tailer.Statement
+	// table is an index into Config.Tables. text is the statement rewritten for the targets.
+	table int
+	text  string
+}
+
+func (a *ddlEvent) Error() string { return fmt.Sprintf("%.200s", a.text) }
+func (a *ddlEvent) Unwrap() error { return ErrAltered }
+
+// applyDDLPolicy handles a statement that checkStatement rejected with stopErr. It returns nil to skip the statement, a *ddlEvent to apply it, or stopErr, with a hint where there is one.
+func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
+	// These sql_mode bits are the same in MySQL and MariaDB.
+	const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
+	mode := parse.Mode{ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0}
+	parsed, _ := parse.Parse([]byte(q.Text), mode)
+	x, ok := parsed.(*parse.DDLStmt)
+	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 || !slices.Contains([]string{"ALTER TABLE", "TRUNCATE TABLE", "CREATE INDEX", "DROP INDEX"}, x.Verb+" "+x.Object) {
+		return stopErr
+	}
+	name := x.Tables[0]
+	at := slices.IndexFunc(c.Tables, func(t Table) bool {
+		return t.Name == name.Name.Name && t.Database == cmp.Or(name.Schema.Name, q.Database)
+	})
+	switch {
+	case at < 0 || c.Tables[at].TargetName != "":
+		return stopErr
+	case c.OnDDL == IgnoreDDL:
+		return nil
+	}
+	merges := !c.Tables[at].SingleSource && slices.ContainsFunc(c.Targets, func(t Target) bool { return len(t.OtherStreams) > 0 })
+	if reason := unsupportedReason(q.Text, mode, c.Tables[at].ShardingColumns, merges); reason != "" {
+		return fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)
+	}
+	if c.OnDDL == StopAtDDL {
+		return fmt.Errorf("%w (use `resume --on-ddl=apply` to run it on the targets)", stopErr)
+	}
+	return &ddlEvent{id: txn.ID, at: txn.Time, query: q, table: at, text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:]}
+}
+
+var (
+	quotedName   = regexp.MustCompile("`[^`]*`|\"[^\"]*\"")
+	primaryIndex = regexp.MustCompile("(?i)\\b(INDEX|KEY)\\s*[`\"]PRIMARY[`\"]")
+	// unsupportedKeywords matches clauses that prevent a table from being streamed or have a different effect on each server.
+	unsupportedKeywords = regexp.MustCompile(`(?i)\b(?:(?:PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|CONVERT|(?:DROP|TRUNCATE)\s+PARTITION|NEXT\s+VALUE)\b|` +
+		`(?:UUID\w*|SYS_GUID|RAND\w*|SYSDATE|NEXTVAL|\w*USER|CONNECTION_ID|DATABASE)\s*\(|ENGINE\b\s*=?\s*\w*)`)
+	// addsCurrentTimeColumn matches a new column that may be filled with the current time.
+	addsCurrentTimeColumn = regexp.MustCompile(`(?is)\bADD\b.*\bDEFAULT\b.*\b(?:CURRENT_(?:TIME|DATE)|LOCALTIME|UTC_(?:TIME|DATE)|(?:NOW|CURDATE|CURTIME|UNIX_TIMESTAMP)\s*\()`)
+	// changedColumn captures the names of the columns that a statement changes.
+	changedColumn = regexp.MustCompile("(?i)\\b(?:CHANGE|MODIFY|DROP|RENAME)\\b\\s*(?:COLUMN\\b\\s*)?(?:IF\\s+EXISTS\\b\\s*)?(?:[`\"]?[^`\"\\s,.]*[`\"]?\\s*\\.\\s*)*[`\"]?([^`\"\\s,.]+)")
+)
+
+// unsupportedReason returns why a statement cannot be applied, or "". shardingColumns must not be changed. merges is true if a target has several sources.
+func unsupportedReason(text string, mode parse.Mode, shardingColumns []string, merges bool) string {
+	text = blankOut(text, mode, parse.SlotComment, parse.SlotString)
+	words := quotedName.ReplaceAllString(primaryIndex.ReplaceAllString(text, "PRIMARY"), " ")
+	if merges && addsCurrentTimeColumn.MatchString(words) {
+		return "fills rows with the current time, which differs between sources"
+	}
+	for _, word := range unsupportedKeywords.FindAllString(words, -1) {
+		if !strings.HasSuffix(strings.ToUpper(word), "INNODB") {
+			return "contains " + strings.TrimSpace(word)
+		}
+	}
+	for _, found := range changedColumn.FindAllStringSubmatch(text, -1) {
+		if slices.ContainsFunc(shardingColumns, func(name string) bool { return strings.EqualFold(name, found[1]) }) {
+			return "changes column " + found[1] + ", which is part of the sharding key"
+		}
+	}
+	return ""
+}
+
+// halt stops the copier for the given reason. If a table was altered, it first flushes all queued work, so that the targets are positioned just before the statement.
+func (c *copier) halt(ctx context.Context, reason error) error {
+	if !errors.Is(reason, ErrAltered) {
+		return reason
+	}
+	a, applied := errors.AsType[*ddlEvent](reason)
+	if applied && c.progress.LastKey != nil && c.progress.Table == c.Tables[a.table].Name { // the statement may change the scan order
+		if err := c.send(ctx, c.newBatches(), c.progress.restartTable()); err != nil {
+			return err
+		}
+	}
+	if err := c.waitWritten(ctx); err != nil || !applied {
+		return cmp.Or(err, reason)
+	}
+	if err := c.alterTargets(ctx, a); err != nil {
+		return fmt.Errorf("%.200s: %w", a.text, err)
+	}
+	return fmt.Errorf("%w: %.200s", ErrRestart, a.text)
+}
+
+// alterTargets runs a statement on the targets that have not applied it. Every target is positioned just before or just after it. A restarted copier therefore reads this statement first and needs no table definition until then.
+func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
+	before, err := c.tracker.Position()
+	if err != nil {
+		return err
+	}
+	c.tracker.Add(a.id)
+	after, err := c.tracker.Position()
+	if err != nil {
+		return err
+	}
+	var work errgroup.Group // a failure does not cancel the other targets
+	for i := range c.Targets {
+		if !a.id.In(c.startPositions[i]) {
+			work.Go(func() error { return c.alterTarget(ctx, a, i, before.String(), after.String()) })
+		}
+	}
+	return work.Wait()
+}
+
+// alterTarget records a statement as pending on one target and waits for the target's other sources. It then runs the statement, unless it has already run, and advances the stream past it.
+func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, after string) error {
+	t, table, progress := c.Targets[at], c.targetTables[a.table], c.progress
+	progress.DDLState = c.ddlStates[at]
+	conn, err := t.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if progress.Pending == nil {
+		original, err := definitionDigest(ctx, conn, table)
+		if err != nil {
+			return err
+		}
+		progress.Pending = &PendingDDL{Table: table.Name, Position: digest(before), Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: original}
+		if err := c.saveProgress(ctx, at, before, progress); err != nil {
+			return err
+		}
+	}
+	if c.Tables[a.table].SingleSource {
+		t.OtherStreams = nil
+	}
+	if _, err := c.waitAtBarrier(ctx, conn, t.OtherStreams, progress.DDLState); err != nil {
+		return err
+	}
+	// Hold the lock in the session that runs the statement, because the server keeps running it if this process dies.
+	if _, rows, err := conn.QueryAll(ctx, move.LockStreamsSQL(t.Stream)); err != nil || rows[0][0].String() != "1" {
+		return fmt.Errorf("wait for other streams: %w", cmp.Or(err, errors.New("the server did not grant the lock")))
+	}
+	done, err := c.waitAtBarrier(ctx, conn, t.OtherStreams, progress.DDLState)
+	if err != nil {
+		return err
+	}
+	current, err := definitionDigest(ctx, conn, table)
+	if err != nil {
+		return err
+	}
+	// A statement that leaves the definition unchanged, such as TRUNCATE, can safely run again. No stream has written to the table since.
+	if !done && current == progress.Pending.Before {
+		if err := c.execDDL(ctx, conn, t.Stream, a); err != nil {
+			return err
+		}
+	}
+	progress.Applied = maps.Collect(maps.All(progress.Applied))
+	progress.Applied[table.Name], progress.Pending = AppliedDDL{progress.Applied[table.Name].Count + 1, progress.Pending.Statement}, nil
+	return c.saveProgress(ctx, at, after, progress)
+}
+
+// saveProgress saves a position and progress on one target.
+func (c *copier) saveProgress(ctx context.Context, at int, position string, p Progress) error {
+	text, err := p.encode()
+	if err != nil {
+		return err
+	}
+	return c.writers[at].Write(ctx, nil, position, text)
+}
+
+// barrierState is the state of another stream into the same target, relative to this stream's pending DDL statement.
+type barrierState uint8
+
+const (
+	beforeBarrier barrierState = iota // may still reach the statement
+	atBarrier                         // is waiting at the same statement
+	pastBarrier                       // has applied the statement
+	divergedDDL                       // has a different sequence of statements
+)
+
+// peerState returns the state of another stream. shared reports whether both streams write to a table.
+func (s DDLState) peerState(other DDLState, shared func(table string) bool) barrierState {
+	table, statement := s.Pending.Table, s.Pending.Statement
+	ahead := func(table string) int { return other.Applied[table].Count - s.Applied[table].Count }
+	switch at := other.Pending; {
+	case ahead(table) == 1 && other.Applied[table].Last == statement:
+		return pastBarrier
+	case ahead(table) > 0, ahead(table) < -1:
+		return divergedDDL
+	case at == nil, !shared(at.Table):
+		return beforeBarrier
+	case ahead(at.Table) == -1 && s.Applied[at.Table].Last == at.Statement: // the peer will find that its statement has already run
+		return beforeBarrier
+	case ahead(table) == 0 && at.Table == table && at.Statement == statement:
+		return atBarrier
+	}
+	return divergedDDL
+}
+
+// waitAtBarrier waits until the other streams into a target reach this stream's pending statement. It reports whether one of them has already applied it.
+func (c *copier) waitAtBarrier(ctx context.Context, conn *client.Conn, others []string, s DDLState) (done bool, err error) {
+	table := s.Pending.Table
+	shared := func(name string) bool {
+		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.SingleSource })
+	}
+	for len(others) > 0 {
+		other, err := ReadProgress(ctx, conn, others[0])
+		if err != nil {
+			return false, err
+		}
+		switch s.peerState(other.DDLState, shared) {
+		case pastBarrier:
+			return true, nil
+		case divergedDDL:
+			return false, fmt.Errorf("%w: stream %s has different DDL statements, or the same ones in a different order; alter the targets manually, then run `resume --on-ddl=ignore`", ErrAltered, others[0])
+		case atBarrier:
+			others = others[1:]
+			continue
+		}
+		if c.OnWait != nil {
+			c.OnWait(fmt.Sprintf("the same DDL on table %s in stream %s", table, others[0]))
+		}
+		select {
+		case <-time.After(barrierPollInterval):
+		case <-ctx.Done():
+			return false, ctx.Err()
+		}
+	}
+	return false, nil
+}
+
+// execDDL runs a statement with the session settings that it had on the source, if this copier still owns the stream.
+func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, a *ddlEvent) error {
+	if _, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(stream, c.Epoch)); err != nil || len(rows) != 1 {
+		return cmp.Or(err, applier.ErrSuperseded)
+	}
+	if c.OnWait != nil {
+		c.OnWait(fmt.Sprintf("the targets to run %.100s", a.text))
+	}
+	// Bits 8 to 17 and 28 are MySQL 5.7 modes that later versions reject.
+	const removed = 0x3ff<<8 | 1<<28
+	original := a.query.Session
+	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), original.Microseconds) // the server parses a double and may truncate it
+	if !conn.IsMariaDB() {
+		original.SQLMode &^= removed
+	}
+	if original.HasMode {
+		settings += fmt.Sprintf(", sql_mode = %d", original.SQLMode)
+	}
+	if original.TimeZone != nil {
+		settings += ", time_zone = " + value.String(string(original.TimeZone))
+	}
+	if original.Client != 0 {
+		settings += fmt.Sprintf(", character_set_client = %d, collation_connection = %d", original.Client, original.Connection)
+	}
+	if _, err := conn.Exec(ctx, settings); err != nil {
+		return err
+	}
+	if err := conn.InitDB(ctx, c.targetTables[a.table].Database); err != nil {
+		return err
+	}
+	return ddl.Exec(ctx, c.Owner, conn, a.text)
+}
+
+// autoIncrementOption matches the part of a table definition that changes when rows are inserted.
+var autoIncrementOption = regexp.MustCompile(` AUTO_INCREMENT=\d+`)
+
+// definitionDigest returns the digest of a table's definition.
+func definitionDigest(ctx context.Context, conn *client.Conn, t *move.Table) (string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+t.String())
+	if err != nil {
+		return "", err
+	}
+	return digest(autoIncrementOption.ReplaceAllString(rows[0][1].String(), "")), nil
+}
+
+func digest(text string) string { return fmt.Sprintf("%.12x", sha256.Sum256([]byte(text))) }

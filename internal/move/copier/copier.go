@@ -1,0 +1,347 @@
+// Package copier copies tables to other servers while they are being written to, and then keeps the copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
+//
+// Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the binlog: a row that changed during the read takes its value from the binlog. A target is therefore always a subset of the source at the stream's position, and unique keys hold. Bracketing each read with two binlog positions is the approach of Netflix's DBLog (Andreakis and Papapanagiotou, 2020).
+//
+// The caller creates the target tables, switches traffic and retries after errors. A new run resumes after the last chunk batch that all targets have committed.
+package copier
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// readAheadBytes limits the buffered binlog changes, as measured by Change.size.
+const readAheadBytes = 8 << 20
+
+// maxBufferedChangeBytes limits the changes that may arrive while a chunk batch is read. They stay in memory until the batch is written, so the batch is discarded if they exceed the limit. Two write jobs can be in flight while a third is collected, about 100 MB in total.
+const maxBufferedChangeBytes = 4 * readAheadBytes
+
+// ErrNoKey indicates that a table has no key that identifies its rows.
+var ErrNoKey = errors.New("the table has neither a primary key nor a unique key on NOT NULL columns, so it cannot be copied online")
+
+// CopiedProgress is the encoded progress of a stream that skips the copy phase and only replicates changes.
+const CopiedProgress = `{"part":0,"table":"","copied":true,"done":true}`
+
+// ErrAltered indicates that a copied table was altered on the source, or that a statement changed its rows without logging row events.
+var ErrAltered = errors.New("cannot replicate a statement from the source")
+
+// SuccessorProgress is like CopiedProgress for a stream whose source took over from the target at topology revision since. Change feeds that read the target's binlog use it to find where to continue.
+func SuccessorProgress(since int64) string {
+	return strings.TrimSuffix(CopiedProgress, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
+}
+
+// Target is a server that receives rows.
+type Target struct {
+	Conn *client.Conn
+	// ExtraConns holds additional sessions on the same server, for parallel writes. See applier.Writer.
+	ExtraConns []*client.Conn
+	// Stream is the stream ID. The stream must already exist (see move.CreateStreamSQL).
+	Stream string
+	Range  vindex.KeyRange
+	// SkipConflictKeys is passed to applier.Writer.
+	SkipConflictKeys bool
+	// Dial opens another session on the target. It is required for ApplyDDL. OtherStreams holds the IDs of the streams from other sources into this target.
+	Dial         func(ctx context.Context) (*client.Conn, error)
+	OtherStreams []string
+}
+
+// Config configures Run.
+type Config struct {
+	// Dial opens a session on the source, initialized with move.SessionSQL.
+	Dial func(ctx context.Context) (*client.Conn, error)
+	// ServerID must be unique among the readers of the source. See dump.Config.
+	ServerID uint32
+	// Hub and RolledBack are passed to tailer.Config.
+	Hub        *dump.Hub
+	RolledBack []tailer.RolledBackRange
+	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the definitions from the targets, because the source may be ahead.
+	OnDDL OnDDL
+	// Owner tags DDL statements so that ddl.Kill can find them. OnWait, if set, is called with a description of what such a statement is waiting for.
+	Owner  string
+	OnWait func(reason string)
+	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same order.
+	Tables []Table
+	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero means one.
+	Readers int
+	Targets []Target
+	// TargetDatabase is the database name on the targets, if it differs from the source's.
+	TargetDatabase string
+	// Epoch must be greater than the epoch of any previous run.
+	Epoch uint64
+	// CheckAllowed, if set, is called after the streams are acquired and before the first write. An error stops the copier.
+	CheckAllowed func(ctx context.Context) error
+	// PostCopy, if set, is called after all rows are copied, concurrently with replication. The copy phase is complete when it returns.
+	PostCopy func(ctx context.Context) error
+	// Throttle, if set, is called before the first chunk batch and after each one, and may block. waitIdle returns when the copier has no reads or writes in flight.
+	Throttle func(ctx context.Context, waitIdle func()) error
+	// ThrottleBacklog, if set, is called before a large set of changes is written, and may block. No transaction is open during the call. It receives the progress before the changes and the binlog timestamp of the first one.
+	ThrottleBacklog func(ctx context.Context, before Progress, logged time.Time) error
+	// OnProgress, if set, is called after each chunk batch and each batch of changes. An error stops the copier.
+	OnProgress func(Progress) error
+}
+
+// Progress describes the progress of a stream.
+type Progress struct {
+	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the key of its last copied row. Copied is true once all rows are copied. Done is true once Config.PostCopy has also finished.
+	Batches int      `json:"part"`
+	Table   string   `json:"table"`
+	LastKey move.Key `json:"after,omitempty"`
+	Copied  bool     `json:"copied,omitempty"`
+	Done    bool     `json:"done,omitempty"`
+	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
+	Descending uint64 `json:"descending,omitempty"`
+	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes read, including rows that were copied twice.
+	Rows      uint64 `json:"rows"`
+	Bytes     uint64 `json:"bytes,omitempty"`
+	TableRows uint64 `json:"table_rows"`
+	// Since is the revision passed to SuccessorProgress.
+	Since int64 `json:"since,omitempty"`
+	// PendingXA lists the XA transactions that are prepared at the saved position. See tailer.Config.
+	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
+	// DDLState is stored separately for each target.
+	DDLState
+	// Changes counts the row changes replicated by this run. Committed is the commit time of the latest one, by the source's clock.
+	Changes   uint64    `json:"-"`
+	Committed time.Time `json:"-"`
+	// Position is the source GTID position that the targets have applied.
+	Position gtid.Position `json:"-"`
+}
+
+// copier holds the state of one call to Run.
+type copier struct {
+	Config
+	router   *Router
+	tailer   *tailer.Tailer[[]Change]
+	tracker  *tailer.Tracker
+	progress Progress
+	writers  []*applier.Writer
+	queues   []chan *writeJob
+	// lastJob is the most recently queued write job.
+	lastJob *writeJob
+	// inTxn is true if only part of the last transaction has been read.
+	inTxn bool
+	// targetTables holds the tables under their names on the targets.
+	targetTables []*move.Table
+	// startPositions holds the position of each target when the run started. A target skips the transactions in its position.
+	startPositions []gtid.Position
+	// startPendingXA is the union of the pending XA transactions saved with those positions.
+	startPendingXA tailer.PendingXA
+	// ddlStates holds the DDLState of each target.
+	ddlStates []DDLState
+	// batchRows is the planned row count of the next chunk batch.
+	batchRows int
+	// nextReadAt is the earliest time at which to read the next changes.
+	nextReadAt time.Time
+}
+
+// Run copies the tables and then replicates changes until ctx is done or an error occurs. The error wraps ErrAltered, ErrRestart, ErrUnroutable, a server error, or an error of package tailer or applier.
+func Run(ctx context.Context, cfg Config) error {
+	c := &copier{Config: cfg}
+	for _, t := range cfg.Tables {
+		if !t.Copyable() {
+			return fmt.Errorf("%s: %w", t, ErrNoKey)
+		}
+		c.targetTables = append(c.targetTables, t.WithName(cfg.TargetDatabase, t.TargetName))
+	}
+	source, err := cfg.Dial(ctx)
+	if err != nil {
+		return fmt.Errorf("copy: %w", err)
+	}
+	defer source.Close()
+	from, err := c.acquireStreams(ctx, source)
+	if err != nil {
+		return err
+	}
+	if cfg.CheckAllowed != nil {
+		if err := cfg.CheckAllowed(ctx); err != nil {
+			return err
+		}
+	}
+	at, err := c.currentTable()
+	if err != nil {
+		return err
+	}
+	if c.progress.LastKey != nil && c.progress.Descending != c.Tables[at].Descending() { // some server versions ignore DESC in an index
+		c.progress = c.progress.restartTable()
+	}
+	if err := c.checkSourceHistory(ctx, source); err != nil {
+		return err
+	}
+	_ = source.Close() // read-only session
+	if err := c.alignProgress(ctx); err != nil {
+		return err
+	}
+	var ranges []vindex.KeyRange
+	for _, t := range cfg.Targets {
+		ranges = append(ranges, t.Range)
+	}
+	c.router = NewRouter(cfg.Tables, ranges)
+	c.tracker = tailer.NewTracker(from)
+	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode, ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack}); err != nil {
+		return fmt.Errorf("copy: %w", err)
+	}
+	defer c.tailer.Close()
+	for range c.writers {
+		c.queues = append(c.queues, make(chan *writeJob, 1))
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	for i, w := range c.writers {
+		g.Go(func() error { return c.writeLoop(ctx, i, w) })
+		g.Go(func() error { return keepAlive(ctx, w) })
+	}
+	g.Go(func() error {
+		err := c.copyAll(ctx, at)
+		if err == nil {
+			err = c.finishCopy(ctx)
+		}
+		for err == nil {
+			err = c.replicate(ctx)
+		}
+		return c.halt(ctx, err)
+	})
+	return g.Wait()
+}
+
+// checkSourceHistory rejects a source that lacks transactions that a target has applied. This happens after a failover that lost transactions.
+func (c *copier) checkSourceHistory(ctx context.Context, source *client.Conn) error {
+	current, err := tailer.Position(ctx, source)
+	if err != nil {
+		return fmt.Errorf("copy: %w", err)
+	}
+	for i, at := range c.startPositions {
+		if current.Contains(at).IsFalse() {
+			return fmt.Errorf("stream %s for key range %s: %w", c.Targets[i].Stream, c.Targets[i].Range.Name(), dump.ErrDiverged)
+		}
+	}
+	return nil
+}
+
+// alignProgress saves the common resume point on every target. Each run chooses its own chunk boundaries, so batch counts are comparable only within a run.
+func (c *copier) alignProgress(ctx context.Context) error {
+	if len(c.writers) == 1 {
+		return nil
+	}
+	progress, err := c.encodeProgress(c.progress)
+	if err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	for i, w := range c.writers {
+		g.Go(func() error { return w.Write(ctx, nil, c.startPositions[i].String(), progress[i]) })
+	}
+	return g.Wait()
+}
+
+// encodeProgress encodes the progress for each target.
+func (c *copier) encodeProgress(all Progress) ([]string, error) {
+	out := make([]string, len(c.writers))
+	for i := range out {
+		p := all
+		p.DDLState = c.ddlStates[i]
+		if c.startPositions[i].Known() { // the target keeps its position and its pending XA state
+			p.PendingXA = p.PendingXA.Union(c.startPendingXA)
+		}
+		var err error
+		if out[i], err = p.encode(); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+func (p Progress) encode() (string, error) {
+	text, err := json.Marshal(p)
+	return string(text), err
+}
+
+// ReadProgress reads the progress of a stream from its target. It returns applier.ErrSuperseded if the stream does not exist.
+func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress, err error) {
+	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
+	if err != nil || len(rows) != 1 {
+		return p, fmt.Errorf("read progress of stream %s: %w", id, cmp.Or(err, applier.ErrSuperseded))
+	}
+	return parseProgress(id, rows[0][1].String(), rows[0][2].String())
+}
+
+func parseProgress(id, position, text string) (p Progress, err error) {
+	if text == "" {
+		return p, nil
+	}
+	if err := json.Unmarshal([]byte(text), &p); err != nil {
+		return p, fmt.Errorf("parse progress of stream %s: %w", id, err)
+	}
+	if p.Pending != nil && p.Pending.Position != digest(position) { // the statement was later skipped
+		p.Pending = nil
+	}
+	return p, nil
+}
+
+// restartTable returns the progress from which the current table is copied again from the start.
+func (p Progress) restartTable() Progress {
+	p.Batches, p.LastKey, p.Rows, p.TableRows = p.Batches+1, nil, p.Rows-p.TableRows, 0
+	return p
+}
+
+// currentTable returns the index of the table being copied.
+func (c *copier) currentTable() (int, error) {
+	if c.progress.Table == "" {
+		return 0, nil
+	}
+	for i, t := range c.Tables {
+		if t.Name == c.progress.Table {
+			return i, nil
+		}
+	}
+	return 0, fmt.Errorf("cannot resume the copy at table %s: it is not among the tables to copy", c.progress.Table)
+}
+
+// acquireStreams acquires the stream on every target. It returns the position that all targets have reached and sets c.progress to that of the least advanced target.
+func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
+	for i, t := range c.Targets {
+		w, position, progress, err := applier.Acquire(ctx, t.Conn, t.Stream, c.Epoch)
+		if err != nil {
+			return from, err
+		}
+		flavor := gtid.MySQL
+		if source.IsMariaDB() { // the position has the source's flavor
+			flavor = gtid.MariaDB
+		}
+		at, err := gtid.Parse(flavor, position)
+		if err != nil {
+			return from, fmt.Errorf("parse position of stream %s: %w", t.Stream, err)
+		}
+		p, err := parseProgress(t.Stream, position, progress)
+		if err != nil {
+			return from, err
+		}
+		if i == 0 || p.Batches < c.progress.Batches {
+			c.progress = p
+		}
+		c.startPendingXA = c.startPendingXA.Union(p.PendingXA)
+		c.progress.PendingXA = c.startPendingXA
+		// All targets replicate the same history, so their positions are totally ordered.
+		if i == 0 || gtid.Compare(at, from) == gtid.Behind {
+			from = at
+		}
+		w.ExtraConns, w.SkipConflictKeys = t.ExtraConns, t.SkipConflictKeys
+		c.writers, c.startPositions = append(c.writers, w), append(c.startPositions, at)
+		c.ddlStates = append(c.ddlStates, p.DDLState)
+	}
+	return from, nil
+}

@@ -1,0 +1,181 @@
+package copier
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+const (
+	// targetBatchDuration is how long one chunk batch should take.
+	targetBatchDuration = 300 * time.Millisecond
+	// The first chunk batch of a table is small, and has only initialLOBRows rows if they may be large. Batches then grow by a factor of at most maxBatchGrowth, up to maxBatchRows.
+	initialLOBRows, maxBatchRows, maxBatchGrowth = 4, 50_000, 16
+	// targetBatchBytes is the desired size of a chunk batch. Reading stops at maxBatchBytes if the rows are much larger than earlier ones.
+	targetBatchBytes, maxBatchBytes = 8 << 20, 2 * targetBatchBytes
+	// maxBatchAge is the age at which an unwritten chunk batch is read again. All changes since the read must be held in memory until it is written.
+	maxBatchAge = 2 * time.Second
+)
+
+// copyAll copies the remaining rows, starting at the given table. It reads the next chunk batch while the current one is written. All changes since the start of a read are written together with its rows.
+func (c *copier) copyAll(ctx context.Context, table int) error {
+	if len(c.Tables) == 0 {
+		c.progress.Copied = true
+	}
+	if c.progress.Copied {
+		return nil
+	}
+	if c.Throttle != nil {
+		if err := c.Throttle(ctx, func() {}); err != nil {
+			return err
+		}
+	}
+	if err := c.catchUp(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	c.batchRows = initialBatchRows(c.Tables[table])
+	r := &reader{Config: &c.Config, router: c.router, conns: make([]*client.Conn, max(1, c.Readers))}
+	next := r.startBatch(ctx, table, c.progress.LastKey, c.batchRows)
+	defer func() {
+		cancel()
+		<-next.done
+		r.closeFrom(0)
+	}()
+	for start := time.Now(); !c.progress.Copied; {
+		<-next.done
+		p := next
+		if p.err != nil { // the table may have been altered
+			return cmp.Or(c.catchUp(ctx), p.err)
+		}
+		batches := c.newBatches()
+		fits, err := c.collectConcurrentChanges(ctx, batches)
+		if err != nil {
+			return c.flushBeforeDDL(ctx, batches, err)
+		}
+		if !fits {
+			if err := c.send(ctx, batches, c.progress); err != nil {
+				return err
+			}
+			if err := c.catchUp(ctx); err != nil {
+				return err
+			}
+			c.batchRows = max(1, c.batchRows/maxBatchGrowth)
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
+			continue
+		}
+		var progress Progress
+		progress, table = c.progressAfter(p, time.Since(start))
+		if start = time.Now(); !progress.Copied {
+			next = r.startBatch(ctx, table, progress.LastKey, c.batchRows)
+		}
+		p.addTo(batches)
+		if err := c.send(ctx, batches, progress); err != nil {
+			return err
+		}
+		if c.Throttle == nil || c.inTxn || c.progress.Copied { // never pause inside a transaction
+			continue
+		}
+		pausedAt := time.Now()
+		if err := c.Throttle(ctx, func() { c.waitIdle(ctx, next) }); err != nil {
+			return err
+		}
+		start = start.Add(time.Since(pausedAt))
+		if time.Since(pausedAt) > maxBatchAge && !c.progress.Copied {
+			<-next.done
+			if err := c.catchUp(ctx); err != nil {
+				return err
+			}
+			next, start = r.startBatch(ctx, table, c.progress.LastKey, c.batchRows), time.Now()
+		}
+	}
+	return nil
+}
+
+// catchUp replicates up to the current end of the binlog, in small steps.
+func (c *copier) catchUp(ctx context.Context) error {
+	end, err := c.tailer.End(ctx)
+	for err == nil {
+		var more bool
+		if more, err = c.tailer.More(ctx, end); err != nil || !more {
+			return err
+		}
+		err = c.replicate(ctx)
+	}
+	return err
+}
+
+// waitIdle waits until no read or write is in flight.
+func (c *copier) waitIdle(ctx context.Context, reading *chunkBatch) {
+	for _, done := range []chan struct{}{reading.done, c.lastJob.written} {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// collectConcurrentChanges collects the changes up to the current end of the binlog. It stops early and returns false if they exceed maxBufferedChangeBytes.
+func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move.Batch) (all bool, err error) {
+	end, err := c.tailer.End(ctx)
+	for size := 0; err == nil && size <= maxBufferedChangeBytes; {
+		var more bool
+		if more, err = c.tailer.More(ctx, end); err != nil || !more {
+			return true, err
+		}
+		var txns []tailer.Txn[[]Change]
+		if txns, err = c.tailer.Next(ctx); err == nil {
+			err = c.collect(txns, batches, false)
+		}
+		for _, t := range txns {
+			if len(t.Rows) > 0 {
+				size += t.Size
+			}
+		}
+	}
+	return false, err
+}
+
+// progressAfter returns the progress after a chunk batch and the table to read next. It also sets the size of the next batch.
+func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progress, table int) {
+	next = c.progress
+	next.Batches++
+	rows, bytes := 0, 0
+	for _, ch := range p.chunks {
+		table, rows, bytes = ch.table, rows+len(ch.rows), bytes+ch.bytes
+		next.Table, next.LastKey, next.Descending = c.Tables[table].Name, ch.end(), c.Tables[table].Descending()
+		next.Rows, next.TableRows = next.Rows+uint64(len(ch.rows)), next.TableRows+uint64(len(ch.rows))
+		next.Bytes += uint64(ch.bytes)
+		switch {
+		case next.LastKey != nil:
+			c.batchRows = nextBatchRows(c.Tables[table], rows, bytes, elapsed)
+		case table+1 < len(c.Tables):
+			table, rows, bytes = table+1, 0, 0
+			next.Table, next.TableRows, c.batchRows = c.Tables[table].Name, 0, initialBatchRows(c.Tables[table])
+		default:
+			next.Table, next.TableRows, next.Copied = "", 0, true
+		}
+	}
+	return next, table
+}
+
+// initialBatchRows returns the row count of a table's first chunk batch.
+func initialBatchRows(t Table) int {
+	if t.HasLargeValues() {
+		return initialLOBRows
+	}
+	return minChunkRows
+}
+
+// nextBatchRows returns the row count of the next chunk batch, given the rows, bytes and duration of the previous one. It ignores the duration if the table is not seekable, because smaller batches would be no faster.
+func nextBatchRows(t Table, n, bytes int, elapsed time.Duration) int {
+	rows := float64(n) * min(maxBatchGrowth, targetBatchBytes/float64(max(bytes, 1)))
+	if t.Seekable() {
+		rows = min(rows, max(minChunkRows, float64(n)*float64(targetBatchDuration)/float64(max(elapsed, time.Microsecond))))
+	}
+	return max(1, min(maxBatchRows, int(rows)))
+}

@@ -1,0 +1,187 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// minChunkRows is the minimum number of rows that justifies a separate session. This many rows of up to 64 KB fit in maxBatchBytes.
+const minChunkRows = 256
+
+// chunkBatch is a set of chunks that are read concurrently and written in one transaction. The chunks are contiguous and may span tables, so a single key describes the progress of the copy.
+type chunkBatch struct {
+	chunks []*chunk
+	// bytes is the running total for all chunks.
+	bytes atomic.Int64
+	err   error
+	// done is closed when the read has finished and the other fields are final.
+	done chan struct{}
+}
+
+// chunk is the unit that one session reads: the first limit rows of a range.
+type chunk struct {
+	table int
+	move.Range
+	limit int
+	rows  []routedRow
+	bytes int
+	// truncated is true if the range may contain more rows.
+	truncated bool
+}
+
+// routedRow is a copied row and the index of its target.
+type routedRow struct {
+	row move.Row
+	to  int
+}
+
+// end returns the key up to which the table was read, or nil if it was read to the end.
+func (ch *chunk) end() move.Key {
+	if ch.truncated {
+		return ch.rows[len(ch.rows)-1].row.Key()
+	}
+	return ch.Upto
+}
+
+// addTo adds the rows to the batches of their targets.
+func (p *chunkBatch) addTo(batches [][]*move.Batch) {
+	for _, ch := range p.chunks {
+		for _, r := range ch.rows {
+			for i := range batches {
+				if r.to == allTargets || r.to == i {
+					batches[i][ch.table].AddCopied(r.row)
+				}
+			}
+		}
+	}
+}
+
+// reader reads one chunk batch at a time.
+type reader struct {
+	*Config
+	router *Router
+	// conns has a slot for the session of each chunk in a batch. Sessions are opened on demand.
+	conns []*client.Conn
+}
+
+// closeFrom closes the sessions in conns[from:].
+func (r *reader) closeFrom(from int) {
+	for i := from; i < len(r.conns); i++ {
+		if r.conns[i] != nil {
+			_ = r.conns[i].Close() // read-only session
+			r.conns[i] = nil
+		}
+	}
+}
+
+// startBatch starts reading a chunk batch with about n rows of the given table, following the key after.
+func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n int) *chunkBatch {
+	p := &chunkBatch{done: make(chan struct{})}
+	go func() {
+		defer close(p.done)
+		var g errgroup.Group
+		p.err = r.planChunks(ctx, p, &g, table, after, n)
+		p.err = errors.Join(p.err, g.Wait())
+		if i := slices.IndexFunc(p.chunks, func(ch *chunk) bool { return ch.truncated }); i >= 0 {
+			p.chunks = p.chunks[:i+1] // chunks after a gap are read again
+		}
+	}()
+	return p
+}
+
+// needsSerialRead reports whether the table must be read one chunk at a time. That is the case if a few rows could exhaust memory, or if finding the end of a chunk costs as much as reading it.
+func (t Table) needsSerialRead() bool { return t.HasLargeValues() || !t.Seekable() }
+
+// planChunks finds the chunk boundaries of a batch and starts each read as soon as its range is known. At the end of a table it continues with the next one.
+func (r *reader) planChunks(ctx context.Context, p *chunkBatch, g *errgroup.Group, table int, after move.Key, n int) (err error) {
+	left := max(1, min(len(r.conns), n/minChunkRows)) // chunks of this table
+	if r.Tables[table].needsSerialRead() {
+		left = 1
+	}
+	for i, size := 0, n/left; ; i++ {
+		if r.conns[i] == nil {
+			if r.conns[i], err = r.Dial(ctx); err != nil {
+				return fmt.Errorf("copy: %w", err)
+			}
+		}
+		t := r.Tables[table]
+		last := i+1 == len(r.conns) || t.needsSerialRead()
+		ch := &chunk{table: table, Range: move.Range{After: after}, limit: size}
+		if !last {
+			_, end, err := r.conns[i].QueryAll(ctx, t.ChunkEndSQL(after, size))
+			if err != nil {
+				return fmt.Errorf("copy %s: %w", t, err)
+			}
+			if ch.limit *= 2; len(end) > 0 { // allow for concurrent inserts
+				ch.Upto = t.KeyOf(client.Raw(end[0]))
+			}
+		}
+		p.chunks = append(p.chunks, ch)
+		g.Go(func() error {
+			if err := r.readChunk(ctx, i, p, ch); err != nil {
+				return fmt.Errorf("copy %s: %w", t, err)
+			}
+			return nil
+		})
+		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].needsSerialRead() {
+			table, left, size = table+1, 1, minChunkRows
+		} else if after == nil {
+			left = 0
+		}
+		if last || left == 0 {
+			r.closeFrom(i + 1) // unused sessions could exceed wait_timeout
+			return nil
+		}
+	}
+}
+
+// readChunk reads a chunk in the given session. It stops early if the batch exceeds maxBatchBytes.
+func (r *reader) readChunk(ctx context.Context, session int, p *chunkBatch, ch *chunk) (err error) {
+	t := r.Tables[ch.table]
+	query := t.SelectRangeSQL(ch.Range, ch.limit)
+	if t.Placement != nil {
+		query = t.Placement.SelectRangeSQL(ch.Range, ch.limit)
+	}
+	conn := r.conns[session]
+	rows, err := conn.Query(ctx, query)
+	if err != nil {
+		return err
+	}
+	full := false
+	defer func() {
+		if !full {
+			err = errors.Join(err, rows.Close())
+			return
+		}
+		_ = conn.Kill() // avoid draining the rest of the result
+		_ = rows.Close()
+		r.conns[session] = nil
+	}()
+	ch.rows = make([]routedRow, 0, min(ch.limit, maxBatchRows))
+	scratch, encoder := make([]byte, 64), t.NewRowEncoder()
+	for !full && rows.Next() {
+		values := rows.Values()
+		row := routedRow{row: encoder.Encode(values[:len(t.WritableColumns())]), to: allTargets}
+		if t.Placement != nil {
+			id, ok, err := t.Placement.KeyspaceIDFromText(values, scratch)
+			if err == nil {
+				row.to, err = r.router.targetFor(t, id, ok)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		ch.rows, ch.bytes = append(ch.rows, row), ch.bytes+len(rows.Raw())
+		full = p.bytes.Add(int64(len(rows.Raw()))) > maxBatchBytes && len(ch.rows) < ch.limit
+	}
+	ch.truncated = full || len(ch.rows) == ch.limit
+	return nil
+}

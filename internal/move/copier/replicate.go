@@ -1,0 +1,300 @@
+package copier
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// finishCopy runs Config.PostCopy while replicating changes, and then marks the copy phase as complete.
+func (c *copier) finishCopy(ctx context.Context) error {
+	if c.progress.Done {
+		return nil
+	}
+	if c.PostCopy != nil {
+		ctx, cancel := context.WithCancel(ctx)
+		done := make(chan error, 1)
+		go func() {
+			done <- c.PostCopy(ctx)
+			c.tailer.Wake()
+		}()
+		var err error
+		for finished := false; !finished && err == nil; {
+			select {
+			case err = <-done:
+				finished = true
+			default:
+				err = c.replicate(ctx)
+			}
+			if err != nil && !finished {
+				cancel()
+				<-done
+			}
+		}
+		cancel()
+		if err != nil {
+			return err
+		}
+	}
+	next := c.progress
+	next.Done = true
+	return c.send(ctx, c.newBatches(), next)
+}
+
+// coalesceDelay is the minimum delay between a small set of changes and the next read. Each write job costs a durable commit on every target, even one that receives no rows. One job per transaction, at 200 small transactions per second, used 20% of two CPUs.
+const coalesceDelay = 20 * time.Millisecond
+
+// replicate reads the available binlog transactions and queues them for the targets.
+func (c *copier) replicate(ctx context.Context) error {
+	if delay := time.Until(c.nextReadAt); delay > 0 {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	txns, err := c.tailer.Next(ctx)
+	if err != nil || len(txns) == 0 {
+		return err
+	}
+	backlog := !isSmall(txns)
+	if !backlog {
+		c.nextReadAt = time.Now().Add(coalesceDelay)
+	} else if err := c.throttleBacklog(ctx, txns); err != nil {
+		return err
+	}
+	job := c.newJob()
+	for _, group := range c.splitGroups(txns) {
+		batches := c.newBatches()
+		if err := c.collect(group, batches, backlog && c.progress.Copied); err != nil {
+			return c.flushBeforeDDL(ctx, batches, err)
+		}
+		if err := c.addGroup(job, batches, c.progress); err != nil {
+			return err
+		}
+	}
+	return c.enqueue(ctx, job)
+}
+
+// throttleBacklog calls Config.ThrottleBacklog, unless the changes to the copied tables are small.
+func (c *copier) throttleBacklog(ctx context.Context, txns []tailer.Txn[[]Change]) error {
+	if c.ThrottleBacklog == nil || c.inTxn {
+		return nil
+	}
+	relevant := slices.DeleteFunc(slices.Clone(txns), func(t tailer.Txn[[]Change]) bool { return len(t.Rows) == 0 })
+	if len(relevant) == 0 || isSmall(relevant) {
+		return nil
+	}
+	return c.ThrottleBacklog(ctx, c.progress, relevant[0].Time)
+}
+
+// isSmall reports whether txns are complete and use only a small fraction of the read-ahead buffer, which means that there is no backlog.
+func isSmall(txns []tailer.Txn[[]Change]) bool {
+	size := 0
+	for i := range txns {
+		size += txns[i].Size
+	}
+	return size < readAheadBytes/16 && !txns[len(txns)-1].More
+}
+
+// minGroupChanges is the minimum number of changes that justifies a separate session. At 20 µs each, they take ten times as long as the extra commit.
+const minGroupChanges = 500
+
+// splitGroups divides transactions into groups with similar numbers of changes, at most one per target session. It returns a single group if there are statements or partial transactions.
+func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
+	left, splittable := 0, !c.inTxn
+	for _, t := range txns {
+		left, splittable = left+len(t.Rows), splittable && !t.More && len(t.Statements) == 0
+	}
+	n := left / minGroupChanges
+	for _, t := range c.Targets {
+		n = min(n, 1+len(t.ExtraConns))
+	}
+	var out [][]tailer.Txn[[]Change]
+	for size, i := 0, 0; splittable && n > 1 && i < len(txns)-1; {
+		size += len(txns[i].Rows)
+		if i++; size >= left/n {
+			out, txns = append(out, txns[:i]), txns[i:]
+			left, n, size, i = left-size, n-1, 0, 0
+		}
+	}
+	return append(out, txns)
+}
+
+// flushBeforeDDL queues the changes collected so far if cause is ErrAltered. It returns cause unless queuing fails.
+func (c *copier) flushBeforeDDL(ctx context.Context, batches [][]*move.Batch, cause error) error {
+	if !errors.Is(cause, ErrAltered) {
+		return cause
+	}
+	return cmp.Or(c.send(ctx, batches, c.progress), cause)
+}
+
+// newBatches creates an empty batch for each table of each target.
+func (c *copier) newBatches() [][]*move.Batch {
+	out := make([][]*move.Batch, len(c.Targets))
+	for i := range out {
+		for _, t := range c.targetTables {
+			b := t.NewBatch()
+			b.Interleaved = len(c.Targets[i].OtherStreams) > 0
+			out[i] = append(out[i], b)
+		}
+	}
+	return out
+}
+
+// collect adds the changes of txns to the batches of the targets that have not applied them.
+//
+// Unless allowEdits is true, it writes full rows. That is required while a target may lack a row or hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows that were modified on a target and change too often for a diff to compare.
+func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, allowEdits bool) error {
+	for _, txn := range txns {
+		for _, q := range txn.Statements {
+			if err := c.checkStatement(q); err != nil {
+				if err = c.applyDDLPolicy(&txn, q, err); err != nil {
+					return err
+				}
+			}
+		}
+		for i := range c.Targets {
+			if txn.ID.In(c.startPositions[i]) { // this target was ahead when the run started
+				continue
+			}
+			for k := range txn.Rows {
+				change := &txn.Rows[k]
+				var before, after move.Row
+				if change.From == i || change.From == allTargets {
+					before = change.Before
+				}
+				if change.To == i || change.To == allTargets {
+					after = change.After
+				}
+				if !allowEdits {
+					after = after.WithoutEdit()
+				}
+				batches[i][change.Table].AddChange(before, after)
+			}
+		}
+		if c.inTxn = txn.More; !c.inTxn {
+			c.tracker.Add(txn.ID)
+		}
+		c.progress.Changes += uint64(len(txn.Rows))
+		c.progress.Committed, c.progress.PendingXA = txn.Time, txn.PendingXA
+	}
+	return nil
+}
+
+// Statements with one of ignoredVerbs change neither rows nor table definitions. The same holds for statements on ignoredObjects, whatever the object's name.
+var (
+	ignoredVerbs   = []string{"ANALYZE", "CHECK", "OPTIMIZE", "GRANT", "REVOKE", "FLUSH"}
+	ignoredObjects = []string{"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE", "LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM"}
+)
+
+// checkStatement returns ErrAltered for a statement that may affect a copied table.
+func (c *copier) checkStatement(q tailer.Statement) error {
+	q.Text = stripComments(q.Text)
+	words := strings.Fields(strings.ToUpper(q.Text))
+	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || move.IsWriteBlockStatement(q.Text) || isHarmlessAlter(words) || isAccountSet(words) {
+		return nil
+	}
+	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
+		if x, ok := ddl.(*parse.DDLStmt); ok && (x.Temporary || isHarmlessDDL(x)) {
+			return nil
+		} else if ok && slices.Contains([]string{"TABLE", "INDEX", "TRIGGER"}, x.Object) && len(x.Tables) > 0 {
+			return c.checkTables(q, x.Tables)
+		}
+	}
+	if len(words) > 2 && words[1] == "OR" && words[2] == "REPLACE" {
+		words = slices.Delete(words, 1, 3)
+	}
+	isDatabaseDDL, text := len(words) > 1 && (words[1] == "DATABASE" || words[1] == "SCHEMA"), q.Text
+	if words[0] == "CREATE" {
+		text = createTarget(q.Text)
+	}
+	for _, t := range c.Tables {
+		namesDatabase := move.Mentions(text, t.Database)
+		if isDatabaseDDL && namesDatabase || !isDatabaseDDL && (namesDatabase || q.Database == t.Database) && move.Mentions(text, t.Name) {
+			return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
+		}
+	}
+	return nil
+}
+
+// stripComments removes comments from a statement, except for executable comments.
+func stripComments(text string) string { return blankOut(text, parse.Mode{}, parse.SlotComment) }
+
+// blankOut replaces the given kinds of comments or literals with spaces.
+func blankOut(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
+	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
+	if !ok {
+		return text
+	}
+	out := []byte(text)
+	for _, s := range slots {
+		if slices.Contains(kinds, s.Kind) {
+			copy(out[s.Start:s.End], bytes.Repeat([]byte(" "), int(s.End-s.Start)))
+		}
+	}
+	return string(out)
+}
+
+// isHarmlessDDL reports whether a statement leaves all existing tables and databases unchanged.
+func isHarmlessDDL(x *parse.DDLStmt) bool {
+	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") || slices.Contains(ignoredObjects, x.Object)
+}
+
+// isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET statements are not safe, because MariaDB's SET STATEMENT ... FOR can wrap any statement.
+func isAccountSet(words []string) bool {
+	return len(words) > 1 && words[0] == "SET" && (words[1] == "PASSWORD" || words[1] == "DEFAULT")
+}
+
+// isHarmlessAlter reports whether a statement is an ALTER TABLE that can be ignored. A cutover runs ALTER TABLE name AUTO_INCREMENT = number. mysqldump wraps rows in /*!40000 ALTER TABLE name DISABLE KEYS */ and ENABLE KEYS, which have no effect on a table that can be copied.
+func isHarmlessAlter(words []string) bool {
+	words = slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "/*!40000" || w == "*/" })
+	if len(words) < 4 || words[0] != "ALTER" || words[1] != "TABLE" {
+		return false
+	}
+	clause := strings.Join(words[3:], " ")
+	number, is := strings.CutPrefix(strings.ReplaceAll(clause, " ", ""), "AUTO_INCREMENT=")
+	return is && strings.Trim(number, "0123456789") == "" || clause == "DISABLE KEYS" || clause == "ENABLE KEYS"
+}
+
+// checkTables returns ErrAltered if tables includes a copied table.
+func (c *copier) checkTables(q tailer.Statement, tables []parse.TableName) error {
+	for _, t := range c.Tables {
+		for _, other := range tables {
+			if strings.EqualFold(other.Name.Name, t.Name) && strings.EqualFold(cmp.Or(other.Schema.Name, q.Database), t.Database) {
+				return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
+			}
+		}
+	}
+	return nil
+}
+
+// createTarget returns the part of a CREATE statement that can name an affected table. For a table this is its name, because of OR REPLACE. For objects unrelated to tables it is "". For anything else, such as an index or a trigger, it is the whole text.
+func createTarget(text string) string {
+	words := strings.Fields(text)
+	for i, w := range words {
+		switch strings.ToUpper(w) {
+		case "VIEW", "FUNCTION", "PROCEDURE", "EVENT", "USER", "ROLE", "SEQUENCE":
+			return ""
+		case "INDEX", "TRIGGER":
+			return text
+		case "TABLE":
+			for _, name := range words[i+1:] {
+				if !slices.Contains([]string{"IF", "NOT", "EXISTS"}, strings.ToUpper(name)) {
+					name, _, _ = strings.Cut(name, "(")
+					return name
+				}
+			}
+		}
+	}
+	return text
+}

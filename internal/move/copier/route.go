@@ -1,0 +1,141 @@
+package copier
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// Table describes a table to copy.
+type Table struct {
+	*move.Table
+	// Placement maps rows to keyspace IDs. If it is nil, every row goes to every target.
+	Placement *move.Placement
+	// TargetName is the name of the table on the targets, if it differs.
+	TargetName string
+	// ShardingColumns lists the sharding columns of source and target. DDL that changes one of them is never applied.
+	ShardingColumns []string
+	// SingleSource is true if all rows of the table come from this source, even if the movement has others.
+	SingleSource bool
+}
+
+// Change is an encoded row change. From and To are the indexes of the targets that own the row before and after the change.
+type Change struct {
+	Table         int
+	Before, After move.Row
+	From, To      int
+}
+
+// changeOverheadBytes is the memory that a change uses in addition to its values: about 320 bytes while it is buffered and 280 in a batch.
+const changeOverheadBytes = 600
+
+// size estimates the memory that the change uses until it is written, in bytes.
+func (c *Change) size() int { return changeOverheadBytes + c.Before.Size() + c.After.Size() }
+
+// allTargets and noTarget are special target indexes.
+const allTargets, noTarget = -1, -2
+
+// ErrUnroutable indicates that a row is outside the key ranges of all targets.
+var ErrUnroutable = errors.New("the row belongs to no target")
+
+// Router assigns rows to targets. Decode is not safe for concurrent use.
+type Router struct {
+	tables []Table
+	// encoders holds one encoder per table.
+	encoders []*move.RowEncoder
+	// ranges holds the key range of each target. A row outside all of them causes ErrUnroutable.
+	ranges       []vindex.KeyRange
+	tableIndexes map[*event.Table]int
+	buffer       [64]byte
+	// changes is scratch space for one event, so that the result slice grows only once.
+	changes []Change
+}
+
+// NewRouter creates a Router for targets with the given key ranges.
+func NewRouter(tables []Table, ranges []vindex.KeyRange) *Router {
+	r := &Router{tables: tables, ranges: ranges, tableIndexes: map[*event.Table]int{}}
+	for _, t := range tables {
+		r.encoders = append(r.encoders, t.NewRowEncoder())
+	}
+	return r
+}
+
+// Decode implements tailer.Config.Decode. It appends the changes to the router's tables to decoded.
+func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size int, err error) {
+	at, err := r.findTable(rows.Table)
+	if err != nil || at < 0 {
+		return decoded, 0, err
+	}
+	t, changes := r.tables[at], r.changes[:0]
+	defer func() { clear(changes); r.changes = changes }()
+	for rows.Next() {
+		c, before, after := Change{Table: at}, rows.Before(), rows.After()
+		if c.Before, c.After, err = r.encoders[at].EncodeChange(before, after); err != nil {
+			return nil, 0, err
+		}
+		if c.To, err = r.routeRow(t, after); err != nil {
+			return nil, 0, err
+		}
+		if c.From = c.To; before == nil || after == nil || t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
+			if c.From, err = r.routeRow(t, before); err != nil {
+				return nil, 0, err
+			}
+		}
+		if c.From != c.To || t.TargetName != "" { // a staging table may have triggers that rely on full rows
+			c.After = c.After.WithoutEdit()
+		}
+		changes, size = append(changes, c), size+c.size()
+	}
+	return append(decoded, changes...), size, rows.Err()
+}
+
+// findTable returns the index of a table, or -1. It adds column metadata from the table definition to t, so that keys from the binlog have the same literals as keys from queries.
+func (r *Router) findTable(t *event.Table) (int, error) {
+	at, ok := r.tableIndexes[t]
+	if !ok {
+		at = -1
+		for i, table := range r.tables {
+			if table.Database == t.Database && table.Name == t.Name {
+				at = i
+			}
+		}
+		if at >= 0 {
+			if err := r.tables[at].Define(t); err != nil {
+				return 0, fmt.Errorf("%w: %w", ErrAltered, err)
+			}
+		}
+		if len(r.tableIndexes) > 10_000 { // each DDL statement creates new table maps
+			clear(r.tableIndexes)
+		}
+		r.tableIndexes[t] = at
+	}
+	return at, nil
+}
+
+// routeRow returns the target index for a row, which may be nil.
+func (r *Router) routeRow(t Table, row *event.Row) (int, error) {
+	if row == nil {
+		return noTarget, nil
+	}
+	if t.Placement == nil {
+		return allTargets, nil
+	}
+	id, ok, err := t.Placement.KeyspaceIDFromEvent(row, r.buffer[:])
+	if err != nil {
+		return noTarget, err
+	}
+	return r.targetFor(t, id, ok)
+}
+
+// targetFor returns the index of the target whose key range contains id.
+func (r *Router) targetFor(t Table, id []byte, ok bool) (int, error) {
+	for i, keyRange := range r.ranges {
+		if ok && keyRange.Contains(id) {
+			return i, nil
+		}
+	}
+	return noTarget, fmt.Errorf("table %s, keyspace id %x: %w", t, id, ErrUnroutable)
+}

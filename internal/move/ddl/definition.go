@@ -1,0 +1,180 @@
+// Package ddl reads and rewrites table definitions in order to recreate tables on a target.
+//
+// SHOW CREATE TABLE is lossy. Servers print ? for characters outside utf8mb3 in ENUM and SET members, and MariaDB also does so in defaults. MariaDB prints binary defaults as raw bytes. Both flavors print only six digits of a FLOAT, and both convert to Unicode, which is ambiguous for character sets with two codes for one character. ReadDefinition queries such values individually, without changing anything outside its session.
+//
+// The package also defers non-unique secondary indexes until the rows are copied. Building an index once is cheaper than maintaining it for every row.
+package ddl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+const (
+	quotedName = "`(?:[^`]|``)*`"
+	quotedText = `'(?:[^'\\]|\\.|'')*'`
+	// probeTable is the name of the temporary table. probeKey is its primary key, because servers can be configured to require one.
+	probeTable, probeKey = "_pelorus_probe", "_pelorus_n"
+	// errNoColumn is the server error for a default or constraint that refers to a missing column.
+	errNoColumn = 1054
+)
+
+var (
+	// columnPattern matches columns that can have lossy literals. It captures the name, type, members and a literal default, and skips all other quoted text.
+	columnPattern = regexp.MustCompile(`(?s)\n  (` + quotedName + `) (enum|set|float|(?:var)?char|(?:var)?binary)(?:\(((?:` + quotedText + `|[^')])*)\))?` +
+		`(?:[^'\n` + "`" + `]* DEFAULT (` + quotedText + `|-?[0-9][0-9.e+-]*))?|` + quotedName + `|` + quotedText)
+	memberPattern = regexp.MustCompile(`(?s)x?` + quotedText)
+	// ambiguousCharset matches character sets whose bytes may not survive a round trip through Unicode.
+	ambiguousCharset = regexp.MustCompile(`(CHARACTER SET |CHARSET=)(cp932|sjis|ujis|eucjpms|big5|gb|euckr|armscii8|tis620)`)
+)
+
+// lossyLiteral is a literal in a definition that may not represent its exact value.
+type lossyLiteral struct {
+	from, to int
+	// column is the quoted column name. number is the value to insert to obtain the literal: a member's number, or DEFAULT.
+	column, number string
+	// float is true for a FLOAT default and false for a string.
+	float bool
+}
+
+// findLossyLiterals returns the lossy literals of a definition, in order.
+func findLossyLiterals(definition string) (out []lossyLiteral) {
+	ambiguous := ambiguousCharset.MatchString(definition)
+	add := func(lit lossyLiteral) {
+		literal := definition[lit.from:lit.to]
+		lossy := strings.Contains(literal, "?") || !utf8.ValidString(literal) || ambiguous && utf8.RuneCountInString(literal) < len(literal)
+		if lit.float {
+			lossy = strings.ContainsAny(literal, "123456789")
+		}
+		if lossy {
+			out = append(out, lit)
+		}
+	}
+	for _, at := range columnPattern.FindAllStringSubmatchIndex(definition, -1) {
+		if at[2] < 0 {
+			continue
+		}
+		column, kind, list := definition[at[2]:at[3]], definition[at[4]:at[5]], max(0, at[6])
+		for i, m := range memberPattern.FindAllStringIndex(definition[list:max(0, at[7])], -1) {
+			number := uint64(i + 1)
+			if kind == "set" {
+				number = 1 << i
+			}
+			add(lossyLiteral{from: list + m[0], to: list + m[1], column: column, number: strconv.FormatUint(number, 10)})
+		}
+		if at[8] >= 0 {
+			add(lossyLiteral{from: at[8], to: at[9], column: column, number: "DEFAULT", float: kind == "float"})
+		}
+	}
+	return out
+}
+
+// ReadDefinition returns the exact CREATE TABLE statement of a table. The session must be initialized with move.SessionSQL and must not be in a transaction. If the definition has lossy literals, the account needs CREATE TEMPORARY TABLES on the database.
+func ReadDefinition(ctx context.Context, conn *client.Conn, database, table string) (string, error) {
+	name, text, err := showCreateTable(ctx, conn, database, table)
+	if err != nil {
+		return "", err
+	}
+	for _, lit := range slices.Backward(findLossyLiterals(text)) {
+		var exact string
+		if lit.float {
+			exact, err = probeFloatDefault(ctx, conn, name, lit.column, text[lit.from:lit.to])
+		} else {
+			exact, err = probeLiteral(ctx, conn, value.Ident(database)+"."+probeTable, name, lit)
+		}
+		if err != nil {
+			return "", fmt.Errorf("read exact value of %q in column %s of %s: %w", text[lit.from:lit.to], lit.column, name, err)
+		}
+		text = text[:lit.from] + exact + text[lit.to:]
+	}
+	return text, nil
+}
+
+// ExactMembers returns exact literals, in order, for the ENUM and SET members that the server prints with a question mark. It has the same session requirements as ReadDefinition.
+func ExactMembers(ctx context.Context, conn *client.Conn, database, table string) (out []string, err error) {
+	name, text, err := showCreateTable(ctx, conn, database, table)
+	if err != nil {
+		return nil, err
+	}
+	for _, lit := range findLossyLiterals(text) {
+		if lit.number == "DEFAULT" || !strings.Contains(text[lit.from:lit.to], "?") {
+			continue
+		}
+		exact, err := probeLiteral(ctx, conn, value.Ident(database)+"."+probeTable, name, lit)
+		if err != nil {
+			return nil, fmt.Errorf("read members of column %s of %s: %w", lit.column, name, err)
+		}
+		out = append(out, exact)
+	}
+	return out, nil
+}
+
+// showCreateTable returns the quoted name of a table and the output of SHOW CREATE TABLE.
+func showCreateTable(ctx context.Context, conn *client.Conn, database, table string) (name, text string, err error) {
+	name = value.Ident(database) + "." + value.Ident(table)
+	_, rows, err := conn.QueryAll(ctx, "SHOW CREATE TABLE "+name)
+	if err != nil {
+		return "", "", fmt.Errorf("read the definition of %s: %w", name, err)
+	}
+	return name, rows[0][1].String(), nil
+}
+
+// probeLiteral returns the exact literal for a value by inserting it into a temporary table with the same column.
+func probeLiteral(ctx context.Context, conn *client.Conn, temporary, table string, lit lossyLiteral) (literal string, err error) {
+	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " + probeKey + ", "
+	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+" LIMIT 0")
+	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errNoColumn {
+		var all string
+		if all, err = allColumns(ctx, conn, table); err == nil {
+			_, err = conn.Exec(ctx, create+all+" FROM "+table+" LIMIT 0")
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	defer func() {
+		_, dropErr := conn.Exec(ctx, "DROP TEMPORARY TABLE "+temporary)
+		err = errors.Join(err, dropErr)
+	}()
+	const unchecked = "/*M! SET STATEMENT check_constraint_checks = 0 FOR */ " // only MariaDB copies column constraints
+	if _, err := conn.Exec(ctx, unchecked+"INSERT INTO "+temporary+" ("+probeKey+", "+lit.column+") VALUES (0, "+lit.number+")"); err != nil {
+		return "", err
+	}
+	_, rows, err := conn.QueryAll(ctx, "SELECT HEX("+lit.column+") FROM "+temporary)
+	if err != nil {
+		return "", err
+	}
+	if len(rows) != 1 || rows[0][0].IsNull() {
+		return "", errors.New("the server returned no value")
+	}
+	return "x'" + rows[0][0].String() + "'", nil
+}
+
+// allColumns returns a select list of all columns, including the invisible ones that * omits.
+func allColumns(ctx context.Context, conn *client.Conn, table string) (string, error) {
+	_, rows, err := conn.QueryAll(ctx, "SHOW COLUMNS FROM "+table)
+	names := make([]string, len(rows))
+	for i, row := range rows {
+		names[i] = value.Ident(row[0].String())
+	}
+	return strings.Join(names, ", "), err
+}
+
+// probeFloatDefault returns a FLOAT default with full precision, which a temporary table would not preserve. DEFAULT() needs a row, so for an empty table it returns printed.
+func probeFloatDefault(ctx context.Context, conn *client.Conn, table, column, printed string) (literal string, err error) {
+	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+" LIMIT 1")
+	if err != nil || len(rows) == 0 || rows[0][0].IsNull() {
+		return printed, err
+	}
+	return rows[0][0].String(), nil
+}

@@ -1,0 +1,101 @@
+package tailer
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+)
+
+// Position returns the GTID position that contains exactly the transactions visible on the server. A tailer can start from it. MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot position there.
+func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
+	flavor, query := gtid.MySQL, "SELECT @@GLOBAL.gtid_executed"
+	if conn.IsMariaDB() {
+		at, err := snapshotMark(ctx, conn)
+		if err != nil {
+			return gtid.Position{}, err
+		}
+		flavor, query = gtid.MariaDB, fmt.Sprintf("SELECT BINLOG_GTID_POS('%s', %d)", at.File, at.Offset)
+	}
+	_, rows, err := conn.QueryAll(ctx, query)
+	if err != nil {
+		return gtid.Position{}, fmt.Errorf("read committed position: %w", err)
+	}
+	return gtid.Parse(flavor, rows[0][0].String())
+}
+
+// ID is the GTID of a transaction: SID and Number on MySQL, Triple on MariaDB.
+type ID struct {
+	SID    gtid.SID
+	Number int64 // 0 on MariaDB
+	Triple gtid.Triple
+}
+
+// In reports whether p contains the transaction. On MariaDB it assumes that both belong to the same history.
+func (id ID) In(p gtid.Position) bool {
+	if set, ok := p.Set(); ok {
+		return set.Has(id.SID, id.Number)
+	}
+	if domains, ok := p.Domains(); ok {
+		last, known := domains.Last(id.Triple.Domain)
+		return known && last.Seq >= id.Triple.Seq
+	}
+	return false
+}
+
+// Tracker accumulates GTIDs into a position without copying the position for each one. Create it with NewTracker.
+type Tracker struct {
+	base      gtid.Position
+	intervals map[gtid.SID][]gtid.Interval
+	domains   gtid.Domains
+}
+
+// NewTracker creates a Tracker that starts at a known position.
+func NewTracker(from gtid.Position) *Tracker {
+	return &Tracker{base: from, intervals: map[gtid.SID][]gtid.Interval{}}
+}
+
+// Add adds a transaction.
+func (t *Tracker) Add(id ID) {
+	if id.Number == 0 {
+		t.domains = t.domains.Add(id.Triple)
+		return
+	}
+	intervals := t.intervals[id.SID]
+	if n := len(intervals); n > 0 && intervals[n-1].Last+1 == id.Number {
+		intervals[n-1].Last++
+		return
+	}
+	t.intervals[id.SID] = append(intervals, gtid.Interval{First: id.Number, Last: id.Number})
+}
+
+// Position returns the current position.
+func (t *Tracker) Position() (gtid.Position, error) {
+	if domains, ok := t.base.Domains(); ok {
+		for _, last := range t.domains {
+			domains = domains.Add(last)
+		}
+		t.base, t.domains = gtid.FromDomains(domains), nil
+		return t.base, nil
+	}
+	if len(t.intervals) == 0 {
+		return t.base, nil
+	}
+	var text strings.Builder
+	for sid, intervals := range t.intervals {
+		fmt.Fprintf(&text, ",%s", sid)
+		for _, r := range intervals {
+			fmt.Fprintf(&text, ":%d-%d", r.First, r.Last)
+		}
+	}
+	more, err := gtid.ParseSet(text.String())
+	if err != nil {
+		return gtid.Position{}, fmt.Errorf("build GTID set of the stream: %w", err)
+	}
+	set, _ := t.base.Set()
+	t.base = gtid.FromSet(set.Union(more))
+	clear(t.intervals)
+	return t.base, nil
+}

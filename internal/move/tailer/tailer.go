@@ -1,0 +1,504 @@
+// Package tailer reads the committed transactions of a server in binlog order, starting at a GTID position.
+//
+// The server sends a transaction to binlog readers before it commits and, under semi-sync, before any replica has acknowledged it. A consumer that applied such a transaction would diverge permanently if a failover lost it. The tailer therefore delivers a transaction only after it is visible on the server.
+//
+// A tailer uses two connections and changes nothing. The caller supplies the function that decodes rows.
+package tailer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+)
+
+const (
+	// commitPollInterval is how often the committed position is polled while a caller is waiting. One poll takes 0.1 ms on MySQL and 1 ms on MariaDB.
+	commitPollInterval = 5 * time.Millisecond
+	// heartbeatInterval is how soon an idle server signals the end of its binlog. More waits for this signal.
+	heartbeatInterval = 10 * time.Millisecond
+	// defaultReadAhead is the default for Config.ReadAhead, in bytes.
+	defaultReadAhead = 32 << 20
+	// maxSavepoints limits the savepoints carried into the next part of a transaction to about 10 MB. Servers do not log RELEASE SAVEPOINT.
+	maxSavepoints = 100_000
+)
+
+// ErrUnknownSavepoint indicates that a transaction in the binlog rolls back to a savepoint that the tailer has no record of.
+var ErrUnknownSavepoint = errors.New("cannot replicate a transaction that rolls back to an unknown savepoint")
+
+// RolledBackRange identifies the row events [From, To) that a transaction rolled back. Events are counted from 0.
+type RolledBackRange struct {
+	ID       ID
+	From, To int
+}
+
+// RollbackError indicates that a large transaction rolled back events that were already delivered. Reopen the tailer with Ranges in Config.RolledBack to skip them.
+type RollbackError struct{ Ranges []RolledBackRange }
+
+func (*RollbackError) Error() string {
+	return "a large transaction in the binlog was fully or partly rolled back; the stream skips those changes when it restarts"
+}
+
+// Txn is a committed transaction, or a part of one.
+type Txn[T any] struct {
+	ID ID
+	// More is true if the transaction continues in the next Txn, which has the same ID.
+	More bool
+	// Time is the commit time, by the clock of the originating server.
+	Time time.Time
+	// Rows is the result of Config.Decode, or the zero value if it kept no rows.
+	Rows T
+	// Statements holds DDL and any other statements that are logged as text.
+	Statements []Statement
+	// PendingXA is the Config.PendingXA with which to resume after this transaction.
+	PendingXA PendingXA
+	// Size estimates the memory used, in bytes: the raw events plus the sizes that Config.Decode reported.
+	Size       int
+	savepoints []savepoint[T]
+	// end is the binlog file position after the transaction.
+	end event.Coordinates
+	// open is true if the transaction ends with a COMMIT and not with its first statement.
+	open bool
+	// continued is true if earlier parts were already delivered.
+	continued bool
+	// events counts the row events in all parts. rolledBack lists the events to skip. needsReread is true if some of them were already delivered.
+	events      int
+	rolledBack  []RolledBackRange
+	needsReread bool
+	// relevance explains why the outcome of the transaction matters. It is set if any part kept rows or statements. xid is the digest of the XID, as stored in PendingXA. prepared is true if the transaction is known to end with XA PREPARE.
+	relevance, xid string
+	prepared       bool
+}
+
+// savepoint is the state of a transaction at a SAVEPOINT statement.
+type savepoint[T any] struct {
+	name       string
+	rows       T
+	statements int
+	// events is the transaction's event count at the savepoint. delivered is true if a part with later events was delivered.
+	events    int
+	delivered bool
+}
+
+// Statement is a statement, and the default database of its session.
+type Statement struct {
+	Database, Text string
+	// Session holds the session settings logged with the statement. Its Database and Text are cleared.
+	Session event.Query
+}
+
+// Config configures a Tailer.
+type Config[T any] struct {
+	// Dial opens a connection to the server, as a user who may read its binary log.
+	Dial func(ctx context.Context) (*client.Conn, error)
+	// From is the position that the caller has already processed. It must be known.
+	From gtid.Position
+	// PendingXA is the Txn.PendingXA of the last transaction in From. Without it, the commit of an XA transaction prepared before From stops the tailer.
+	PendingXA PendingXA
+	// ServerID must be unique among the readers of the server. See dump.Config.
+	ServerID uint32
+	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on its own.
+	Hub *dump.Hub
+	// Decode adds the rows of an event to the decoded rows of its transaction. It returns the memory added, which must be 0 only if it added no rows. The event is valid only during the call. Decode must leave its first argument intact, because a rollback to a savepoint restores an earlier value. Appending to a slice is safe.
+	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
+	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means 32 MB. A larger transaction is delivered in parts of about this size.
+	ReadAhead int
+	// RolledBack lists the events to skip (see RollbackError). The ranges must come from the binlog of the same server.
+	RolledBack []RolledBackRange
+}
+
+// Tailer reads committed transactions. It is not safe for concurrent use.
+type Tailer[T any] struct {
+	cfg      Config[T]
+	cancel   context.CancelFunc
+	done     sync.WaitGroup
+	pollConn *client.Conn
+	// committed (MySQL) and committedMark (MariaDB) hold the server's committed position at the last poll.
+	committed     gtid.Position
+	committedMark event.Coordinates
+
+	mu          sync.Mutex
+	changed     *sync.Cond
+	queue       []Txn[T]
+	queuedBytes int
+	// readMark is the position up to which the binlog was read. All earlier transactions are queued or delivered.
+	readMark event.Coordinates
+	woken    bool
+	err      error
+}
+
+// NewHub creates a reader that all tailers of a server can share, so that the server sends its binlog once. See dump.HubConfig for the arguments.
+func NewHub(dial func(context.Context) (*client.Conn, error), serverID func() uint32) *dump.Hub {
+	return dump.NewHub(dump.HubConfig{Dial: dial, ServerID: serverID, Heartbeat: heartbeatInterval})
+}
+
+// Open starts a Tailer. The caller must close it.
+func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
+	if cfg.ReadAhead == 0 {
+		cfg.ReadAhead = defaultReadAhead
+	}
+	pollConn, err := cfg.Dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := cfg.Dial(ctx)
+	if err != nil {
+		pollConn.Close()
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeatInterval, Hub: cfg.Hub})
+	if err != nil {
+		cancel()
+		pollConn.Close()
+		return nil, err
+	}
+	tl := &Tailer[T]{cfg: cfg, cancel: cancel, pollConn: pollConn}
+	tl.changed = sync.NewCond(&tl.mu)
+	tl.done.Go(func() {
+		defer stream.Close()
+		tl.fail(tl.run(stream))
+	})
+	tl.done.Go(func() {
+		<-ctx.Done()
+		tl.fail(ctx.Err())
+	})
+	return tl, nil
+}
+
+// Close stops the tailer and closes its connections.
+func (tl *Tailer[T]) Close() {
+	tl.cancel()
+	tl.done.Wait()
+	tl.pollConn.Close()
+}
+
+func (tl *Tailer[T]) fail(err error) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	if tl.err == nil {
+		tl.err = err
+	}
+	tl.changed.Broadcast()
+}
+
+// Wake causes the current or next call of Next to return even if no transaction is available.
+func (tl *Tailer[T]) Wake() {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	tl.woken = true
+	tl.changed.Broadcast()
+}
+
+// Next waits for committed transactions and returns at least one, unless Wake was called. After an error the tailer can only be closed. The error wraps ErrPrepared or an error from package dump, Config.Decode or ctx.
+func (tl *Tailer[T]) Next(ctx context.Context) ([]Txn[T], error) {
+	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
+	defer stop()
+	for {
+		if ready, err := tl.waitForOne(); err != nil || !ready {
+			return nil, err
+		}
+		if out := tl.takeCommitted(); len(out) > 0 {
+			return out, nil
+		}
+		if err := tl.pollCommitted(ctx); err != nil {
+			return nil, fmt.Errorf("read committed position: %w", err)
+		}
+		if out := tl.takeCommitted(); len(out) > 0 {
+			return out, nil
+		}
+		select {
+		case <-time.After(commitPollInterval):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// End returns the current end of the server's binlog. All visible transactions precede it.
+func (tl *Tailer[T]) End(ctx context.Context) (event.Coordinates, error) {
+	return dump.End(ctx, tl.pollConn)
+}
+
+// More reports whether there are undelivered transactions up to end. It blocks until that is known. See Next for errors.
+func (tl *Tailer[T]) More(ctx context.Context, end event.Coordinates) (bool, error) {
+	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
+	defer stop()
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for tl.readMark.Before(end) && len(tl.queue) == 0 && tl.err == nil {
+		tl.changed.Wait()
+	}
+	if len(tl.queue) > 0 { // deliver queued transactions before an error
+		return !end.Before(tl.queue[0].end), nil
+	}
+	return false, tl.err
+}
+
+// waitForOne waits until the queue is not empty. It returns false if Wake was called first.
+func (tl *Tailer[T]) waitForOne() (bool, error) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for len(tl.queue) == 0 && tl.err == nil && !tl.woken {
+		tl.changed.Wait()
+	}
+	if len(tl.queue) > 0 {
+		return true, nil
+	}
+	tl.woken = false
+	return false, tl.err
+}
+
+// takeCommitted dequeues the transactions that were committed at the last poll. It stops before the first part of a large transaction, so that the caller can commit the earlier ones without waiting for its end.
+func (tl *Tailer[T]) takeCommitted() []Txn[T] {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	n := 0
+	for n < len(tl.queue) && tl.isCommitted(&tl.queue[n]) && (n == 0 || tl.queue[n].continued || !tl.queue[n].More) {
+		tl.queuedBytes -= tl.queue[n].Size
+		n++
+	}
+	out := slices.Clone(tl.queue[:n])
+	clear(tl.queue[:n]) // the backing array would keep them alive
+	tl.queue = tl.queue[n:]
+	if n > 0 {
+		tl.changed.Broadcast()
+	}
+	return out
+}
+
+func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
+	if t.ID.Number == 0 {
+		return !tl.committedMark.Before(t.end)
+	}
+	return t.ID.In(tl.committed)
+}
+
+// pollCommitted reads the position up to which transactions are visible to other sessions. MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot position there.
+func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
+	if !tl.pollConn.IsMariaDB() {
+		_, rows, err := tl.pollConn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
+		if err != nil {
+			return err
+		}
+		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
+		return err
+	}
+	at, err := snapshotMark(ctx, tl.pollConn)
+	tl.committedMark = at
+	return err
+}
+
+// snapshotMark returns the MariaDB binlog position up to which all transactions are visible.
+func snapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
+	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
+		return event.Coordinates{}, err
+	}
+	_, rows, err := conn.QueryAll(ctx, "SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
+	if err != nil {
+		return event.Coordinates{}, err
+	}
+	at := map[string]string{}
+	for _, r := range rows {
+		at[strings.ToLower(r[0].String())] = r[1].String()
+	}
+	n, err := strconv.ParseUint(at["binlog_snapshot_position"], 10, 64)
+	if err != nil {
+		return event.Coordinates{}, fmt.Errorf("parse binlog_snapshot_position: %w", err)
+	}
+	_, err = conn.Exec(ctx, "COMMIT")
+	return event.Coordinates{File: at["binlog_snapshot_file"], Offset: n}, err
+}
+
+// enqueue adds a transaction to the queue, waiting for space if necessary.
+func (tl *Tailer[T]) enqueue(t Txn[T]) error {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	for tl.queuedBytes > tl.cfg.ReadAhead && tl.err == nil {
+		tl.changed.Wait()
+	}
+	t.savepoints = nil // they can reference rolled-back rows
+	tl.queue = append(tl.queue, t)
+	tl.queuedBytes += t.Size
+	tl.changed.Broadcast()
+	return tl.err
+}
+
+// setReadMark records how far the binlog has been read.
+func (tl *Tailer[T]) setReadMark(at event.Coordinates) {
+	tl.mu.Lock()
+	defer tl.mu.Unlock()
+	tl.readMark = at
+	tl.changed.Broadcast()
+}
+
+// run reads the stream until it ends.
+func (tl *Tailer[T]) run(stream *dump.Stream) error {
+	txn := Txn[T]{PendingXA: tl.cfg.PendingXA}
+	for {
+		e, err := stream.Next()
+		if err != nil {
+			return err
+		}
+		at := stream.Coordinates()
+		txn.Size += int(e.Size)
+		end := false
+		switch b := e.Body.(type) {
+		case *event.Heartbeat:
+			if txn.ID == (ID{}) {
+				tl.setReadMark(at)
+			}
+		case *event.GTID:
+			txn = tl.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, PendingXA: txn.PendingXA, Size: int(e.Size)})
+		case *event.MariaDBGTID:
+			txn = tl.begin(Txn[T]{ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone, prepared: b.Prepared})
+		case *event.Rows:
+			if err := tl.addRows(&txn, b); err != nil {
+				return err
+			}
+			if txn.Size > tl.cfg.ReadAhead {
+				part := txn
+				part.More, part.Time, part.end = true, time.Unix(int64(e.Time), 0), at
+				if txn = txn.nextPart(); txn.needsReread {
+					continue
+				}
+				if err := tl.enqueue(part); err != nil {
+					return err
+				}
+			}
+		case *event.XAPrepare:
+			if !b.OnePhase {
+				if err := txn.prepare(); err != nil {
+					return err
+				}
+			}
+			end = true
+		case *event.XID:
+			end = true
+		case *event.Query:
+			if end, err = txn.addStatement(b); err != nil {
+				return err
+			}
+		case *event.Unknown:
+			if !b.Skip {
+				return fmt.Errorf("the binlog contains an event of unknown type %d: %w", e.Type, event.ErrFormat)
+			}
+		}
+		if !end || txn.ID == (ID{}) {
+			continue
+		}
+		if txn.needsReread {
+			return &RollbackError{txn.rolledBack}
+		}
+		txn.Time, txn.end = time.Unix(int64(e.Time), 0), at
+		if err := tl.enqueue(txn); err != nil {
+			return err
+		}
+		tl.setReadMark(at)
+		txn = Txn[T]{PendingXA: txn.PendingXA}
+	}
+}
+
+// addRows adds a row event to a transaction.
+func (tl *Tailer[T]) addRows(t *Txn[T], rows *event.Rows) error {
+	all, size, err := tl.cfg.Decode(t.Rows, rows)
+	if err != nil {
+		return err
+	}
+	if !t.skips(t.events, t.events+1) {
+		t.Rows = all
+	}
+	t.events++
+	t.Size += size // count skipped events too, so that a reread yields the same parts
+	if size > 0 && t.relevance == "" {
+		t.relevance = "it changes table " + rows.Table.Name
+		if t.prepared { // fail before any part is delivered
+			return t.prepare()
+		}
+	}
+	return nil
+}
+
+// begin initializes a new transaction with its ranges from Config.RolledBack.
+func (tl *Tailer[T]) begin(t Txn[T]) Txn[T] {
+	for _, u := range tl.cfg.RolledBack {
+		if u.ID == t.ID {
+			t.rolledBack = append(t.rolledBack, u)
+		}
+	}
+	return t
+}
+
+// nextPart returns the empty part that follows t.
+func (t *Txn[T]) nextPart() Txn[T] {
+	out := Txn[T]{ID: t.ID, PendingXA: t.PendingXA, open: t.open, continued: true, events: t.events, rolledBack: t.rolledBack, needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared}
+	for _, s := range t.savepoints[max(0, len(t.savepoints)-maxSavepoints):] {
+		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, delivered: true})
+	}
+	return out
+}
+
+// skips reports whether the events in [from, to) are skipped.
+func (t *Txn[T]) skips(from, to int) bool {
+	return slices.ContainsFunc(t.rolledBack, func(u RolledBackRange) bool { return u.From <= from && to <= u.To })
+}
+
+// addStatement processes a query event and reports whether it ends the transaction.
+func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
+	text := strings.TrimSpace(string(q.Text))
+	word, rest, _ := strings.Cut(text, " ")
+	switch strings.TrimRight(strings.ToUpper(word), ";") {
+	case "BEGIN":
+		t.open = true
+		return false, nil
+	case "SAVEPOINT":
+		t.savepoints = append(t.savepoints, savepoint[T]{name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events})
+		return false, nil
+	case "XA":
+		return t.handleXA(rest)
+	case "COMMIT":
+		return true, nil
+	case "ROLLBACK":
+		return t.rollback(rest)
+	}
+	t.relevance = "it is logged as statements"
+	session := *q
+	session.Database, session.Text, session.TimeZone = nil, nil, slices.Clone(q.TimeZone)
+	t.Statements = append(t.Statements, Statement{Database: string(q.Database), Text: text, Session: session})
+	return !t.open, nil
+}
+
+// rollback handles ROLLBACK, which ends the transaction, and ROLLBACK TO a savepoint. Servers log these if the transaction also had an effect that cannot be undone, such as creating a temporary table. Changes to nontransactional tables are logged as a separate transaction.
+func (t *Txn[T]) rollback(rest string) (end bool, err error) {
+	const to = "TO "
+	if len(rest) < len(to) || !strings.EqualFold(rest[:len(to)], to) {
+		t.rollbackTo(savepoint[T]{delivered: t.continued})
+		return true, nil
+	}
+	for i, s := range slices.Backward(t.savepoints) { // the latest savepoint with the name wins
+		if strings.EqualFold(s.name, rest[len(to):]) {
+			t.rollbackTo(s)
+			t.savepoints = t.savepoints[:i+1]
+			return false, nil
+		}
+	}
+	return false, ErrUnknownSavepoint
+}
+
+// rollbackTo discards everything after a savepoint. If some of it was already delivered, the whole range must be skipped on a reread. The tailer first reads the transaction to its end to find all such ranges.
+func (t *Txn[T]) rollbackTo(s savepoint[T]) {
+	t.Rows, t.Statements = s.rows, t.Statements[:s.statements]
+	if s.delivered && !t.skips(s.events, t.events) {
+		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool { return u.From >= s.events })
+		t.rolledBack, t.needsReread = append(t.rolledBack, RolledBackRange{t.ID, s.events, t.events}), true
+	}
+}

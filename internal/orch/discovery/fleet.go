@@ -1,0 +1,313 @@
+// Package discovery collects topology records and tablet status for the control node.
+//
+// A Fleet keeps a continuously updated in-memory view: it watches every keyspace and streams status from every agent. A Refresher reads one shard directly from the topology and the agents, for workflows that must not act on cached data. The package never writes to the topology.
+package discovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/topo"
+
+	"connectrpc.com/connect"
+)
+
+const (
+	// maxStatusBytes limits the size of an agent message. It fits a full status with the largest GTID set that the parser accepts.
+	maxStatusBytes = 16 << 20
+	// streamIdleTimeout is how long a status stream may be idle before it is closed. Agents report at least every 500 ms.
+	streamIdleTimeout = 5 * time.Second
+	// minRetryDelay and maxRetryDelay bound the backoff before reconnecting to an agent.
+	minRetryDelay = 200 * time.Millisecond
+	maxRetryDelay = 5 * time.Second
+	// pollTimeout limits a status poll. The status of a slower server arrives through the stream.
+	pollTimeout = 500 * time.Millisecond
+)
+
+// Dialer creates agent clients that share an HTTP/2 transport. Use NewDialer to create one.
+type Dialer struct {
+	http *http.Client
+	// bulk uses separate connections so that row data does not delay status reports.
+	bulk *http.Client
+}
+
+// NewDialer creates a Dialer. Call Close to release its idle connections.
+func NewDialer() *Dialer { return &Dialer{http: newClient(), bulk: newClient()} }
+
+func newClient() *http.Client {
+	protocols := new(http.Protocols)
+	protocols.SetUnencryptedHTTP2(true)
+	return &http.Client{Transport: &http.Transport{
+		Protocols:   protocols,
+		DialContext: (&net.Dialer{Timeout: 2 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
+		// Pings detect a peer that disappeared without closing the connection.
+		HTTP2:           &http.HTTP2Config{SendPingTimeout: 3 * time.Second, PingTimeout: 3 * time.Second},
+		IdleConnTimeout: time.Minute,
+	}}
+}
+
+// Agent returns a client for a tablet's agent. The client connects on first use.
+func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
+	// Reports are small and frequent, so compression would cost more CPU than it saves bandwidth.
+	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes), connect.WithAcceptCompression("gzip", nil, nil))
+}
+
+// Changes returns a change feed client for a tablet's agent.
+func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
+	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes), connect.WithAcceptCompression("gzip", nil, nil))
+}
+
+// maxChangeBytes limits the size of a change feed response. It fits the before and after images of a 1 GiB row, the largest max_allowed_packet.
+const maxChangeBytes = math.MaxInt32
+
+func agentURL(t *topov1.Tablet) string {
+	return "http://" + net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetAgentPort()), 10))
+}
+
+// Close closes connections that are not in use.
+func (d *Dialer) Close() {
+	d.http.CloseIdleConnections()
+	d.bulk.CloseIdleConnections()
+}
+
+// AgentDialer returns clients for tablet agents.
+type AgentDialer interface {
+	Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
+}
+
+// Fleet caches the latest records and status of all tablets. Create it with NewFleet and start it with Run. The other methods may be called at any time.
+type Fleet struct {
+	topo   *topo.Topo
+	agents AgentDialer
+	log    *slog.Logger
+	// Notify, if set before Run, is called after a keyspace's records change (with an empty shard) and after a significant status change in a shard. It must not block.
+	Notify func(keyspace, shard string)
+
+	mu        sync.Mutex
+	keyspaces map[string]*topo.KeyspaceView
+	reports   map[string]report
+	// listed is closed after the keyspace list is first read.
+	listed     chan struct{}
+	listedOnce sync.Once
+}
+
+// report is the latest status of one agent.
+type report struct {
+	status      *tabletv1.FullStatus
+	at          time.Time
+	unreachable string
+	// refused, since and triedAt describe the reconnection attempts.
+	refused        bool
+	since, triedAt time.Time
+}
+
+// NewFleet creates an empty Fleet.
+func NewFleet(t *topo.Topo, agents AgentDialer, log *slog.Logger) *Fleet {
+	return &Fleet{
+		topo: t, agents: agents, log: log,
+		keyspaces: make(map[string]*topo.KeyspaceView), reports: make(map[string]report), listed: make(chan struct{}),
+	}
+}
+
+// Run watches the topology and the agents until ctx is done.
+func (f *Fleet) Run(ctx context.Context) {
+	var watchers tasks
+	defer watchers.stopAll()
+	for names := range f.topo.WatchKeyspaces(ctx) {
+		watchers.stopOthers(func(name string) bool { return slices.Contains(names, name) })
+		for _, name := range names {
+			if !watchers.running(name) {
+				watchers.start(ctx, name, func(ctx context.Context) { f.watchKeyspace(ctx, name) })
+			}
+		}
+		f.listedOnce.Do(func() { close(f.listed) })
+	}
+}
+
+// Listed returns a channel that is closed after the topology is first read.
+func (f *Fleet) Listed() <-chan struct{} { return f.listed }
+
+// watchKeyspace maintains the view of a keyspace and a status stream to each of its tablets.
+func (f *Fleet) watchKeyspace(ctx context.Context, name string) {
+	var streams tasks
+	watched := make(map[string]*topov1.Tablet)
+	for view := range f.topo.WatchKeyspace(ctx, name) {
+		f.mu.Lock()
+		f.keyspaces[name] = view
+		f.mu.Unlock()
+		f.notify(name, "")
+		streams.stopOthers(func(alias string) bool { return view.Tablets[alias] != nil })
+		for alias, t := range view.Tablets {
+			if !streams.running(alias) || !sameAgent(t, watched[alias]) {
+				watched[alias] = t
+				streams.start(ctx, alias, func(ctx context.Context) { f.watchAgent(ctx, t) })
+			}
+		}
+	}
+	streams.stopAll()
+	f.mu.Lock()
+	delete(f.keyspaces, name)
+	f.mu.Unlock()
+	f.notify(name, "")
+}
+
+func (f *Fleet) notify(keyspace, shard string) {
+	if f.Notify != nil {
+		f.Notify(keyspace, shard)
+	}
+}
+
+func sameAgent(a, b *topov1.Tablet) bool {
+	return a.GetHost() == b.GetHost() && a.GetAgentPort() == b.GetAgentPort()
+}
+
+// watchAgent reads an agent's status stream and reconnects with backoff until ctx is done.
+func (f *Fleet) watchAgent(ctx context.Context, t *topov1.Tablet) {
+	defer f.forget(t.GetAlias())
+	delay := minRetryDelay
+	for ctx.Err() == nil {
+		received, err := f.readStream(ctx, t)
+		if ctx.Err() != nil {
+			return
+		}
+		f.markUnreachable(t, err)
+		if received {
+			delay = minRetryDelay
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(delay + rand.N(delay/2)): // jitter spreads out reconnects
+		}
+		delay = min(2*delay, maxRetryDelay)
+	}
+}
+
+// readStream reads one status stream until it ends and reports whether it received any message.
+func (f *Fleet) readStream(ctx context.Context, t *topov1.Tablet) (received bool, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	idle := time.AfterFunc(streamIdleTimeout, func() { cancel(fmt.Errorf("the agent sent no status for %s", streamIdleTimeout)) })
+	defer idle.Stop()
+	stream, err := f.agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
+	if err != nil {
+		return false, contextCauseOr(ctx, err)
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		idle.Reset(streamIdleTimeout)
+		received = true
+		f.recordStatus(t, stream.Msg().GetStatus())
+	}
+	if err := stream.Err(); err != nil {
+		return received, contextCauseOr(ctx, err)
+	}
+	return received, errors.New("the agent closed the status stream")
+}
+
+// recordStatus stores status as the tablet's latest report.
+func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
+	f.mu.Lock()
+	before := f.reports[t.GetAlias()]
+	f.reports[t.GetAlias()] = report{status: status, at: time.Now()}
+	f.mu.Unlock()
+	if before.unreachable != "" || evidence.SignificantChange(before.status, status) {
+		f.notify(t.GetKeyspace(), t.GetShard())
+	}
+}
+
+// Poll fetches an agent's status without waiting for its next report. It blocks for at most pollTimeout. The result is discarded if the agent's stream is down or has delivered a newer status.
+func (f *Fleet) Poll(ctx context.Context, t *topov1.Tablet) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+	defer cancel()
+	resp, err := f.agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return // the stream reports reachability
+	}
+	f.mu.Lock()
+	last := f.reports[t.GetAlias()]
+	f.mu.Unlock()
+	if last.status != nil && last.unreachable == "" && resp.Msg.GetStatus().GetTakenAt().AsTime().After(last.status.GetTakenAt().AsTime()) {
+		f.recordStatus(t, resp.Msg.GetStatus())
+	}
+}
+
+func contextCauseOr(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause != nil {
+		return cause
+	}
+	return err
+}
+
+func (f *Fleet) markUnreachable(t *topov1.Tablet, err error) {
+	now, refused := time.Now(), errors.Is(err, syscall.ECONNREFUSED)
+	f.mu.Lock()
+	r := f.reports[t.GetAlias()]
+	first := r.unreachable == ""
+	changed := first || r.refused != refused
+	r.triedAt, r.refused, r.unreachable = now, refused, err.Error()
+	if first {
+		r.since = now
+	}
+	f.reports[t.GetAlias()] = r
+	f.mu.Unlock()
+	if first {
+		f.log.Warn("agent is unreachable", "tablet", t.GetAlias(), "error", err)
+	}
+	if changed {
+		f.notify(t.GetKeyspace(), t.GetShard())
+	}
+}
+
+func (f *Fleet) forget(alias string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.reports, alias)
+}
+
+// Keyspaces returns the views of all keyspaces by name. The caller owns the map, but the views are shared.
+func (f *Fleet) Keyspaces() map[string]*topo.KeyspaceView {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return maps.Clone(f.keyspaces)
+}
+
+// Shard returns an observation for each tablet of KEYSPACE/SHARD, or nil if the shard does not exist.
+func (f *Fleet) Shard(path string) (out []evidence.Observation) {
+	keyspace, shard, _ := strings.Cut(path, "/")
+	if view := f.Keyspaces()[keyspace]; view != nil {
+		for _, t := range view.Tablets {
+			if t.GetShard() == shard {
+				out = append(out, f.Observe(t))
+			}
+		}
+	}
+	return out
+}
+
+// Observe combines a tablet record with the latest report from its agent.
+func (f *Fleet) Observe(t *topov1.Tablet) evidence.Observation {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	r := f.reports[t.GetAlias()]
+	return evidence.Observation{
+		Record: t, Status: r.status, ReceivedAt: r.at, Unreachable: r.unreachable, Refused: r.refused, Since: r.since, TriedAt: r.triedAt,
+	}
+}

@@ -1,0 +1,160 @@
+package orch
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// CapabilityOrchestrator is advertised by control nodes that can own shards. A node that only observes registers without it.
+const CapabilityOrchestrator = "orchestrator_1"
+
+const (
+	// RegistrationTTL is how long a registration lasts after its last renewal. Other nodes then take over the node's shards. It is the shortest TTL that etcd grants.
+	RegistrationTTL = 2 * time.Second
+	// renewInterval is the time between renewals. renewTimeout limits one renewal.
+	renewInterval = RegistrationTTL / 4
+	renewTimeout  = RegistrationTTL / 2
+	// registrationMargin is how long before its registration expires a node stops relying on it.
+	registrationMargin = RegistrationTTL / 8
+)
+
+// Member registers this control node and tracks the others to determine shard ownership. Create it with NewMember and start it with Run. The other methods may be called at any time.
+type Member struct {
+	topo   *topo.Topo
+	record *orchv1.ControlNode
+	log    *slog.Logger
+	// Changed, if set before Run, is called after the set of nodes changes.
+	Changed func()
+
+	mu sync.Mutex
+	// nodes lists the names of the nodes that can own shards, and releases holds their versions. known is true once they have been read.
+	nodes    []string
+	releases map[string]string
+	known    bool
+	// validUntil is the time up to which this node is certain to be registered.
+	validUntil time.Time
+}
+
+// NewMember creates a Member that is not yet registered.
+func NewMember(t *topo.Topo, record *orchv1.ControlNode, log *slog.Logger) *Member {
+	return &Member{topo: t, record: record, log: log}
+}
+
+// Run keeps the node registered and watches the other nodes until ctx is done. It then deregisters so that they take over immediately.
+func (m *Member) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.keepRegistered(ctx) })
+	for nodes := range m.topo.WatchNodes(ctx) {
+		names, releases := make([]string, 0, len(nodes)), make(map[string]string, len(nodes))
+		for _, n := range nodes {
+			if slices.Contains(n.GetCapabilities().GetNames(), CapabilityOrchestrator) {
+				names = append(names, n.GetName())
+				releases[n.GetName()] = n.GetRelease()
+			}
+		}
+		m.mu.Lock()
+		m.nodes, m.releases, m.known = names, releases, true
+		m.mu.Unlock()
+		if m.Changed != nil {
+			m.Changed()
+		}
+	}
+}
+
+// keepRegistered registers the node under a lease and renews the lease until ctx is done.
+func (m *Member) keepRegistered(ctx context.Context) {
+	var lease topo.LeaseID
+	tick := time.NewTicker(renewInterval)
+	defer tick.Stop()
+	for ctx.Err() == nil {
+		sent := time.Now()
+		attempt, cancel := context.WithTimeout(ctx, renewTimeout)
+		next, err := m.renew(attempt, lease)
+		cancel()
+		lease = next
+		switch {
+		case err == nil:
+			m.setValidUntil(sent.Add(RegistrationTTL - registrationMargin))
+		case errors.Is(err, topo.ErrNotFound):
+			m.setValidUntil(time.Time{}) // expired; other nodes may have taken over
+			continue
+		case ctx.Err() == nil:
+			m.log.Debug("failed to renew the control node registration", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-tick.C:
+		}
+	}
+	m.setValidUntil(time.Time{})
+	if lease == 0 {
+		return
+	}
+	revokeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), renewTimeout)
+	defer cancel()
+	if err := m.topo.Revoke(revokeCtx, lease); err != nil && !errors.Is(err, topo.ErrNotFound) {
+		m.log.Debug("failed to deregister the control node; the registration will expire with its lease", "error", err)
+	}
+}
+
+// renew renews the lease or, if there is none, registers under a new one. It returns the lease to renew next.
+func (m *Member) renew(ctx context.Context, lease topo.LeaseID) (topo.LeaseID, error) {
+	if lease != 0 {
+		_, err := m.topo.KeepAlive(ctx, lease)
+		if errors.Is(err, topo.ErrNotFound) {
+			lease = 0
+		}
+		return lease, err
+	}
+	lease, err := m.topo.Grant(ctx, RegistrationTTL)
+	if err != nil {
+		return 0, err
+	}
+	if err := m.topo.RegisterNode(ctx, m.record, lease); err != nil {
+		return 0, err // a record that was written expires or is replaced
+	}
+	return lease, nil
+}
+
+func (m *Member) setValidUntil(until time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.validUntil = until
+}
+
+// Name returns the name of this node.
+func (m *Member) Name() string { return m.record.GetName() }
+
+// CheckOwner returns why this node does not own key, or "" if it does. takeoverDelay is how long it leaves a due recovery to the owner. Zero means that it never takes over.
+func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch owner := Owner(m.nodes, key); {
+	case !slices.Contains(m.record.GetCapabilities().GetNames(), CapabilityOrchestrator):
+		return "this node only observes", 0
+	case !time.Now().Before(m.validUntil):
+		return "this node cannot confirm its registration in the topology", 0
+	case !m.known || owner == "":
+		return "the list of control nodes is unknown", 0
+	case owner != m.Name() && m.releases[owner] != m.record.GetRelease():
+		// Never take over across releases. This node's finding may come from a bug that the owner's release has fixed.
+		return "control node " + owner + " owns the shard and runs a different release", 0
+	case owner != m.Name():
+		return "control node " + owner + " owns the shard", TakeoverDelayFor(m.Name(), m.nodes, key)
+	}
+	return "", 0
+}
+
+// Owns reports whether this node owns key.
+func (m *Member) Owns(key string) bool {
+	why, _ := m.CheckOwner(key)
+	return why == ""
+}

@@ -1,0 +1,5 @@
+//go:build race
+
+package orch_test
+
+const raceEnabled = true

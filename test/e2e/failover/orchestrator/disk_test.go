@@ -1,0 +1,135 @@
+package orchestrator
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/harness/workload"
+)
+
+// diskSize is the size of the sparse disk image for one tablet.
+const diskSize = 2 << 30
+
+// TestDiskStalls freezes the primary's filesystem, so that the server and agent keep running but their writes block. Another tablet must be promoted although the agent cannot persist the end of its term. The shard must become healthy when the disk thaws.
+func TestDiskStalls(t *testing.T) {
+	withDiskFault(t, func(fx *fixture, d *disk) {
+		before, alias := fx.recoveryIDs(), fx.primary()
+		d.freeze()
+		fx.waitFailover(alias, before, "primary_disk_stalled")
+		d.thaw()
+		fx.waitHealthy()
+	})
+}
+
+// TestDiskTurnsReadOnly aborts the primary's filesystem, as an I/O error would. Another tablet must be promoted whether or not the server crashes, and the findings must name the disk.
+func TestDiskTurnsReadOnly(t *testing.T) {
+	withDiskFault(t, func(fx *fixture, d *disk) {
+		alias := fx.primary()
+		d.run("mount", "-o", "remount,abort", d.mountPoint)
+		fx.WaitFor("a new primary", func() error {
+			if fx.primary() == alias {
+				return fmt.Errorf("%s is still primary:\n%s", alias, fx.Pelorus("recovery", "list"))
+			}
+			return nil
+		})
+		if err := fx.load.WaitProgress(20, time.Minute); err != nil {
+			fx.t.Error(err)
+		}
+		fx.t.Log(fx.Pelorus("recovery", "list"))
+		fx.WaitFor("a finding about the disk", func() error {
+			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out, alias+" server.disk_read_only: true") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	})
+}
+
+// withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No acknowledged write may be lost.
+func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
+	if os.Getenv("PELORUS_LONG") == "" {
+		t.Skip("needs loop devices and a minute per flavor; set PELORUS_LONG=1 to run")
+	}
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			fx := newFixture(t, flavor)
+			fx.load.Stop() // while the cluster is down
+			alias := fx.primary()
+			d := mount(t, fx.Cluster, alias)
+			fx.waitHealthy()
+			if fx.primary() != alias { // the other tablets started first and failed over
+				fx.Pelorus("reparent", "planned", keyspace+"/"+shard, "--new-primary", alias)
+				fx.waitHealthy()
+			}
+			fx.load = workload.Start(t, fx.db, 2)
+			if err := fx.load.WaitProgress(20, time.Minute); err != nil {
+				t.Fatal(err)
+			}
+			inject(fx, d)
+			fx.load.Stop()
+			v, err := fx.load.Check(t.Context(), fx.db)
+			if err != nil || len(v.Lost) > 0 || len(v.Unexpected) > 0 {
+				t.Errorf("history check: %+v, %v", v, err)
+			}
+			t.Logf("%d rows checked", v.Checked)
+		})
+	}
+}
+
+// disk is a loop-mounted filesystem for one tablet.
+type disk struct {
+	t          *testing.T
+	mountPoint string
+	frozen     bool
+}
+
+// mount stops the cluster, moves a tablet's data to a separate filesystem, and restarts the cluster.
+func mount(t *testing.T, c *cluster.Cluster, alias string) *disk {
+	t.Helper()
+	d := &disk{t: t, mountPoint: filepath.Join(c.Dir, "tablets", alias)}
+	image, old := filepath.Join(c.Dir, "disk.ext4"), d.mountPoint+".old"
+	c.Down()
+	f, err := os.Create(image)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(f.Truncate(diskSize), f.Close(), os.Rename(d.mountPoint, old), os.Mkdir(d.mountPoint, 0o750)); err != nil {
+		t.Fatal(err)
+	}
+	d.run("mkfs.ext4", "-q", "-F", image)
+	if out, err := exec.CommandContext(t.Context(), "mount", "-o", "loop,errors=remount-ro", image, d.mountPoint).CombinedOutput(); err != nil {
+		t.Skipf("cannot mount a disk image on this machine: %v: %s", err, out)
+	}
+	t.Cleanup(func() { // before the cluster's directory is removed
+		d.thaw()
+		c.Down()
+		d.run("umount", d.mountPoint)
+	})
+	d.run("cp", "-a", old+"/.", d.mountPoint)
+	c.Up()
+	return d
+}
+
+func (d *disk) run(name string, args ...string) {
+	d.t.Helper()
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		d.t.Errorf("%s %v: %v: %s", name, args, err, out)
+	}
+}
+
+func (d *disk) freeze() { d.run("fsfreeze", "-f", d.mountPoint); d.frozen = true }
+
+func (d *disk) thaw() {
+	if d.frozen {
+		d.run("fsfreeze", "-u", d.mountPoint)
+	}
+	d.frozen = false
+}

@@ -1,0 +1,97 @@
+package reshard
+
+import (
+	"errors"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// TestChaos runs random reshard commands under load and kills a random agent or server during each. No acknowledged write may be lost and no orphans may remain. PELORUS_SEED repeats a run. Short runs use a few rounds on one flavor.
+func TestChaos(t *testing.T) {
+	seed, err := strconv.ParseUint(os.Getenv("PELORUS_SEED"), 10, 64)
+	if err != nil {
+		seed = rand.Uint64()
+	}
+	t.Logf("PELORUS_SEED=%d", seed)
+	flavors, rounds := servers.Flavors(), 40
+	if os.Getenv("PELORUS_LONG") == "" {
+		flavors, rounds = flavors[seed%uint64(len(flavors)):][:1], 3
+	}
+	for _, flavor := range flavors {
+		t.Run(flavor, func(t *testing.T) {
+			s, rng := newCrashFixture(t, flavor), rand.New(rand.NewPCG(seed, 0))
+			for range rounds {
+				s.runRandomStep(rng)
+			}
+			if w := s.waitIdle(); w.GetStage() == migrate.Switched && !workflow.Final(w.GetState()) {
+				s.runVerb("complete")
+			} else if !workflow.Final(w.GetState()) {
+				s.runVerb("cancel")
+			}
+			s.checkNoOrphans()
+			s.checkHistory()
+			s.model.stopAndCheck()
+		})
+	}
+}
+
+// runRandomStep runs a random command that is valid in the current state and kills a process shortly afterward. The command may succeed or fail.
+func (s *crashFixture) runRandomStep(rng *rand.Rand) {
+	w := s.waitIdle()
+	var verbs []string
+	switch {
+	case w == nil || workflow.Final(w.GetState()):
+		verbs = []string{"create"}
+	case w.GetStage() == migrate.Switched:
+		verbs = []string{"reverse-traffic", "reverse-traffic", "complete", "verify"}
+	default:
+		verbs = []string{"switch-traffic", "switch-traffic", "switch-traffic", "cancel", "verify"}
+	}
+	args := []string{"reshard", verbs[rng.IntN(len(verbs))], workflowID}
+	switch args[1] {
+	case "create":
+		args = append(args, "--source-shards="+strings.Join(s.from, ","), "--target-shards="+strings.Join(s.to, ","))
+	case "switch-traffic", "reverse-traffic":
+		args = append(args, "--no-verify="+strconv.FormatBool(rng.IntN(2) == 0))
+	}
+	all := slices.Sorted(slices.Values(slices.Concat(s.tablets[sourceShard], s.tablets[lowShard], s.tablets[highShard])))
+	victim, after := all[rng.IntN(len(all))], time.Duration(rng.IntN(400))*time.Millisecond
+	release := sync.OnceFunc(s.model.pause()) // unlike the workload, the model cannot handle unknown outcomes
+	defer release()
+	process, err := mysqld.ProcessOf(s.Running()[victim])
+	must(s.t, err)
+	s.Pelorus(args...)
+	<-time.After(after)
+	must(s.t, syscall.Kill(process.Pid, syscall.SIGKILL))
+	s.WaitFor("the exit of "+victim, func() error {
+		if process.Alive() {
+			return errors.New("some of its threads are still running")
+		}
+		return nil
+	})
+	if strings.HasPrefix(victim, "tablet-") {
+		s.Pelorus("local", "restart", victim, "--dir", s.Dir)
+	}
+	w = s.waitIdle()
+	s.t.Logf("%s, and %s dies %v later: %s %s %.100s", args[1], victim, after, workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetError())
+	s.waitAllUp()
+	must(s.t, s.load.WaitProgress(20, time.Minute))
+	release()
+	must(s.t, s.load.WaitProgress(200, time.Minute))
+	if w.GetState() == workflowv1.State_STATE_DONE {
+		s.checkCompleted()
+	}
+}

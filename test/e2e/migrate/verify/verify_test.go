@@ -1,0 +1,181 @@
+// Package verify corrupts rows in real clusters under write load. It checks that `pelorus verify` reports exactly those rows.
+package verify
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const rows = 20_000
+
+// fixture is a two-shard keyspace under write load.
+type fixture struct {
+	*cluster.Cluster
+	t     *testing.T
+	creds credentials.Credentials
+	db    *sql.DB
+}
+
+func start(t *testing.T, flavorKind string) *fixture {
+	t.Helper()
+	c := cluster.Start(t, cluster.Options{Flavor: flavorKind, Args: []string{"--replicas", "1"}})
+	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	fx := &fixture{Cluster: c, t: t, creds: creds, db: c.DB("commerce")}
+	fx.Pelorus("schema", "apply", "commerce", "--sql", "CREATE TABLE item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT NULL)")
+	fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING hash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
+	for from := 1; from <= rows; from += 1000 {
+		var values []string
+		for id := from; id < from+1000; id++ {
+			values = append(values, fmt.Sprintf("(%d, 'item %d', 0)", id, id))
+		}
+		fx.WaitFor("rows to be inserted", func() error {
+			_, err := fx.db.Exec("REPLACE INTO item (id, name, n) VALUES " + strings.Join(values, ", "))
+			return err
+		})
+	}
+	return fx
+}
+
+func (fx *fixture) exec(statements ...string) {
+	fx.t.Helper()
+	for _, s := range statements {
+		if _, err := fx.db.Exec(s); err != nil {
+			fx.t.Fatalf("%s: %v", s, err)
+		}
+	}
+}
+
+// startWriters changes rows until the test ends or stop is called.
+func (fx *fixture) startWriters() (stop func()) {
+	ctx, cancel := context.WithCancel(fx.t.Context())
+	var wg sync.WaitGroup
+	var done atomic.Int64
+	for k := range 4 {
+		wg.Go(func() {
+			for i := k; ctx.Err() == nil; i += 4 {
+				// The first ten rows change constantly. The last 100 never change.
+				for _, id := range []int{1 + i%10, 1 + i*31%(rows-100)} {
+					if _, err := fx.db.ExecContext(ctx, "UPDATE item SET n = n + 1 WHERE id = ?", id); err == nil {
+						done.Add(1)
+					} else if ctx.Err() == nil {
+						fx.t.Errorf("write: %v", err)
+					}
+				}
+			}
+		})
+	}
+	return sync.OnceFunc(func() {
+		cancel()
+		wg.Wait()
+		if done.Load() == 0 {
+			fx.t.Error("nothing was written meanwhile")
+		}
+	})
+}
+
+// corrupt changes rows on a single server, bypassing read-only mode and the binlog.
+func (fx *fixture) corrupt(alias string, statements ...string) {
+	fx.t.Helper()
+	for _, p := range fx.Processes() {
+		if p.Name != "mysqld-"+alias {
+			continue
+		}
+		db := dba.Open(dba.Config{Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User, Password: fx.creds.DBA.Password})
+		defer db.Close()
+		version, err := db.Query(fx.t.Context(), "SELECT VERSION()")
+		if err != nil {
+			fx.t.Fatal(err)
+		}
+		fl, _, err := flavor.Detect(version.Text(0, 0))
+		if err != nil {
+			fx.t.Fatal(err)
+		}
+		err = db.Session(fx.t.Context(), func(c *dba.Conn) error {
+			return repl.WithoutSuperReadOnly(fx.t.Context(), c, fl, func() error {
+				return c.Exec(fx.t.Context(), append([]string{fl.NoBinlog(), "USE commerce"}, statements...)...)
+			})
+		})
+		if err != nil {
+			fx.t.Fatalf("corrupt rows on %s: %v", alias, err)
+		}
+		return
+	}
+	fx.t.Fatalf("no server of %s", alias)
+}
+
+// TestVerify checks that correct data passes under write load, and that each wrong row is reported with the kind of difference.
+func TestVerify(t *testing.T) {
+	for _, flavorKind := range servers.Flavors() {
+		t.Run(flavorKind, func(t *testing.T) {
+			fx := start(t, flavorKind)
+			defer fx.startWriters()()
+			out, err := fx.Try("verify", "commerce", "--wait")
+			if err != nil || !strings.Contains(out, "all are as they should be") {
+				t.Fatalf("verify failed on correct data: %v\n%s", err, out)
+			}
+			periodicID := strings.Fields(fx.Pelorus("verify", "commerce", "--every=100ms"))[1]
+			// Each shard's first tablet is its primary. The vindex decides which IDs are on this shard, so the statements pick any matching row.
+			fx.corrupt("zone1-102", "UPDATE item SET name = 'wrong' WHERE id > 19900 ORDER BY id LIMIT 1", "DELETE FROM item WHERE id > 19900 AND name <> 'wrong' ORDER BY id LIMIT 1",
+				"INSERT INTO item VALUES (1000001, 'nobody wrote this', 0)")
+			// Insert the same rows on a primary and its replica, so that they agree but are both wrong.
+			for _, alias := range []string{"zone1-201", "zone1-202"} {
+				fx.corrupt(alias, "INSERT INTO item SELECT 1000002, 'on both shards', 0", "INSERT INTO item SELECT 1000003, 'on both shards', 0",
+					"INSERT INTO item SELECT 1000004, 'on both shards', 0", "INSERT INTO item SELECT 1000005, 'on both shards', 0")
+			}
+			fx.WaitFor("the periodic verification to end with a finding", func() error {
+				out := fx.Pelorus("workflow", "show", periodicID)
+				if !strings.Contains(out, "rows_differ") {
+					return fmt.Errorf("output: %s", out)
+				}
+				return nil
+			})
+			out, err = fx.Try("verify", "commerce", "--wait")
+			if err == nil {
+				t.Fatalf("wrong rows were not found:\n%s", out)
+			}
+			for _, want := range []string{"is different", "is missing", "(1000001) is extra", "belongs on another shard"} {
+				if n := strings.Count(out, want); n == 0 || n > 1 && want != "belongs on another shard" {
+					t.Errorf("%q appears %d times", want, n)
+				}
+			}
+			t.Log(out)
+			if out, err = fx.Try("verify", "commerce/80-", "--tables", "gone", "--wait"); err == nil || !strings.Contains(out+err.Error(), "gone") {
+				t.Errorf("verify of a nonexistent table: %v\n%s", err, out)
+			}
+		})
+	}
+}
+
+// TestVerifyResumesAfterControlCrash checks that a verification survives a crash of its control node and counts no row twice.
+func TestVerifyResumesAfterControlCrash(t *testing.T) {
+	fx := start(t, servers.MariaDB)
+	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")
+	out := fx.Pelorus("verify", "commerce")
+	id := strings.Fields(out)[1]
+	fx.Kill("control-1")
+	fx.Up()
+	deadline := time.Now().Add(time.Minute)
+	for !strings.Contains(out, "rows were compared") && time.Now().Before(deadline) {
+		out, _ = fx.Try("workflow", "show", id, "--wait") // the node may still be starting
+	}
+	if !strings.Contains(out, "1 are not as they should be") {
+		t.Errorf("after the death of the control node:\n%s", out)
+	}
+}

@@ -1,0 +1,377 @@
+package txn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// TestCrashAtEachCommitStep kills each component involved in a commit at each step of the commit.
+func TestCrashAtEachCommitStep(t *testing.T) {
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			t.Parallel()
+			fx := newFixture(t, flavor)
+			t.Run("none", func(t *testing.T) { fx.forSubtest(t).noFault() })
+			t.Run("gateway", func(t *testing.T) { fx.forSubtest(t).gatewayDies() })
+			t.Run("frozen", func(t *testing.T) { fx.forSubtest(t).gatewayFreezes() })
+			t.Run("connection", func(t *testing.T) { fx.forSubtest(t).connectionDies() })
+			t.Run("server", func(t *testing.T) { fx.forSubtest(t).serverDies() })
+			t.Run("all", func(t *testing.T) { fx.forSubtest(t).allProcessesDie() })
+			t.Run("coordinator unreachable", func(t *testing.T) { fx.forSubtest(t).coordinatorUnreachable() })
+			t.Run("replay fails", func(t *testing.T) { fx.forSubtest(t).replayFails() })
+			t.Run("discarded", func(t *testing.T) { fx.forSubtest(t).discardAndApplyManually() })
+			t.Run("changed", func(t *testing.T) { fx.forSubtest(t).replayOnChangedRows() })
+			t.Run("in use", func(t *testing.T) { fx.forSubtest(t).discardWhileCommitting() })
+			fx.checkBalance()
+		})
+	}
+}
+
+// forSubtest binds the fixture to a subtest.
+func (fx *fixture) forSubtest(t *testing.T) *fixture {
+	fx.t = t
+	for _, n := range fx.nodes {
+		n.t = t
+	}
+	return fx
+}
+
+func (fx *fixture) noFault() {
+	g := fx.newGateway()
+	var mu sync.Mutex
+	var steps []string
+	err := g.run(fx.t.Context(), transfer{ID: "calm", From: 1, To: 2, Amount: 5}, txn.Hooks{At: func(s string) {
+		mu.Lock()
+		defer mu.Unlock()
+		steps = append(steps, s)
+	}})
+	if err != nil || !slices.Equal(steps, txn.Steps()) {
+		fx.t.Fatalf("%v; steps %v, want %v", err, steps, txn.Steps())
+	}
+	fx.waitResolved()
+	if !fx.checkAtomic("calm") {
+		fx.t.Error("transaction is missing although no fault was injected")
+	}
+}
+
+// decidedAt reports whether a transaction that is interrupted at step must commit.
+func decidedAt(step string) bool {
+	return slices.Index(txn.Steps(), step) >= slices.Index(txn.Steps(), "decided")
+}
+
+func (fx *fixture) gatewayDies() {
+	for i, step := range txn.Steps() {
+		id := "gateway-" + step
+		fx.crashGatewayAt(transfer{ID: id, From: i, To: i, Amount: 7, First: i % 2}, step)
+		fx.waitResolved()
+		if got := fx.checkAtomic(id); got != decidedAt(step) {
+			fx.t.Errorf("the gateway died at %s: committed %v", step, got)
+		}
+	}
+}
+
+// gatewayFreezes pauses a gateway for longer than the resolver waits, and then resumes it.
+func (fx *fixture) gatewayFreezes() {
+	g := fx.newGateway()
+	for i, step := range txn.Steps()[1:4] {
+		id := "frozen-" + step
+		reached, resume, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+		go func() {
+			done <- g.run(fx.t.Context(), transfer{ID: id, From: i, To: i, Amount: 3, First: i % 2}, txn.Hooks{At: func(s string) {
+				if s == step {
+					close(reached)
+					<-resume
+				}
+			}})
+		}()
+		select {
+		case <-reached:
+		case err := <-done:
+			fx.t.Fatalf("the commit returned before step %s: %v", step, err)
+		}
+		fx.waitFor("the resolver finishes the transaction paused at "+step, recoveryTimeout, func() bool {
+			for _, n := range fx.nodes {
+				if v, err := n.queryValue("SELECT COUNT(*) FROM _pelorus.redo"); err != nil || v != "0" {
+					return false
+				}
+			}
+			return true
+		})
+		close(resume)
+		err := <-done
+		fx.waitResolved()
+		if got := fx.checkAtomic(id); got != decidedAt(step) || got != (err == nil) {
+			fx.t.Errorf("frozen at %s: committed %v, the gateway got %v", step, got, err)
+		}
+	}
+}
+
+// connectionDies kills each connection of the transaction at each step.
+func (fx *fixture) connectionDies() {
+	g := fx.newGateway()
+	for _, step := range txn.Steps()[:4] {
+		for victim, n := range fx.nodes {
+			id := fmt.Sprintf("connection-%s-%d", step, victim)
+			err := g.run(fx.t.Context(), transfer{ID: id, From: 4, To: 5, Amount: 2}, txn.Hooks{At: func(s string) {
+				if s != step {
+					return
+				}
+				if err := n.killSessions(); err != nil {
+					fx.t.Error(err)
+				}
+			}})
+			fx.waitResolved()
+			fx.checkReportedOutcome(id, err)
+		}
+	}
+}
+
+// checkReportedOutcome checks that the gateway's result matches the actual outcome.
+func (fx *fixture) checkReportedOutcome(id string, err error) {
+	fx.t.Helper()
+	got := fx.checkAtomic(id)
+	if err == nil && !got {
+		fx.t.Errorf("%s was acknowledged but is missing", id)
+	}
+	if err != nil && got && !errors.Is(err, txn.ErrInDoubt) {
+		fx.t.Errorf("%s was committed although the gateway returned an error: %v", id, err)
+	}
+}
+
+// serverDies kills each server, and both, at each step.
+func (fx *fixture) serverDies() {
+	for _, step := range txn.Steps() {
+		for victims := 1; victims <= 3; victims++ {
+			id := fmt.Sprintf("server-%s-%d", step, victims)
+			g := fx.newGateway()
+			err := g.run(fx.t.Context(), transfer{ID: id, From: 6, To: 7, Amount: 4}, txn.Hooks{At: func(s string) {
+				if s == step {
+					fx.forEachNode(victims, (*node).kill)
+				}
+			}})
+			g.close()
+			begin := time.Now()
+			fx.forEachNode(victims, (*node).restart)
+			fx.waitResolved()
+			if took := time.Since(begin); took > recoveryTimeout {
+				fx.t.Errorf("%s: recovery took %v", id, took)
+			}
+			fx.checkReportedOutcome(id, err)
+		}
+	}
+}
+
+// allProcessesDie kills the gateway at each step and then both servers. It kills the participant again during its recovery.
+func (fx *fixture) allProcessesDie() {
+	for i, step := range txn.Steps() {
+		id := "all-" + step
+		fx.crashGatewayAt(transfer{ID: id, From: i, To: i, Amount: 9}, step)
+		fx.forEachNode(3, (*node).kill)
+		begin := time.Now()
+		fx.nodes[1].restart() // finds its redo record while the coordinator is down
+		fx.nodes[1].kill()
+		fx.forEachNode(3, (*node).restart)
+		fx.waitResolved()
+		if took := time.Since(begin); took > recoveryTimeout {
+			fx.t.Errorf("%s: recovery took %v", id, took)
+		}
+		if got := fx.checkAtomic(id); got != decidedAt(step) {
+			fx.t.Errorf("all processes died at %s: committed %v", step, got)
+		}
+	}
+}
+
+// forEachNode calls f concurrently for the nodes selected by a bit mask.
+func (fx *fixture) forEachNode(mask int, f func(*node)) {
+	var wg sync.WaitGroup
+	for i, n := range fx.nodes {
+		if mask&(1<<i) != 0 {
+			wg.Go(func() { f(n) })
+		}
+	}
+	wg.Wait()
+}
+
+// coordinatorUnreachable restarts a participant of a decided transaction while the coordinator is unreachable. The participant accepts writes, but keeps the transaction's rows locked until the coordinator responds.
+func (fx *fixture) coordinatorUnreachable() {
+	coordinator, participant := fx.nodes[0], fx.nodes[1]
+	fx.setUnreachable(coordinator.name, true)
+	defer fx.setUnreachable(coordinator.name, false)
+	fx.crashGatewayAt(transfer{ID: "held", From: 8, To: 8, Amount: 6}, "decided")
+	participant.kill()
+	participant.restart()
+	const row = "UPDATE bank.account SET balance = balance WHERE id = "
+	ctx, cancel := context.WithTimeout(fx.t.Context(), recoveryTimeout)
+	defer cancel()
+	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"9"); err != nil {
+		fx.t.Errorf("the server rejects writes to unrelated rows: %v", err)
+	}
+	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"8"); err == nil || !strings.Contains(err.Error(), "1205") {
+		fx.t.Errorf("a row of an undecided transaction is not locked: %v", err)
+	}
+	if s := participant.resolver.State(); s.Working != 1 {
+		fx.t.Errorf("state %+v, want one transaction that waits", s)
+	}
+	fx.setUnreachable(coordinator.name, false)
+	fx.waitResolved()
+	if !fx.checkAtomic("held") {
+		fx.t.Error("the decided transaction is missing")
+	}
+}
+
+// replayFails removes a table that a decided transaction needs. The resolver must keep the redo record and report the failure.
+func (fx *fixture) replayFails() {
+	participant := fx.nodes[1]
+	fx.createUnreplayable("lost")
+	if v, err := participant.queryValue("SELECT COUNT(*) FROM _pelorus.redo"); err != nil || v != "1" {
+		fx.t.Fatalf("%s records are left (%v), want the one that failed", v, err)
+	}
+	participant.exec("RENAME TABLE bank.gone TO bank.log")
+	t := fx.onlyUnresolved()
+	if err := participant.resolver.Retry(fx.t.Context(), t.TxnID); err != nil {
+		fx.t.Error(err)
+	}
+	fx.waitResolved()
+	if !fx.checkAtomic("lost") {
+		fx.t.Error("the transaction was not replayed after the table was restored")
+	}
+}
+
+// createUnreplayable creates a transaction that is committed on the coordinator and cannot be replayed on the participant.
+func (fx *fixture) createUnreplayable(id string) {
+	participant := fx.nodes[1]
+	fx.setUnreachable(fx.nodes[0].name, true)
+	fx.crashGatewayAt(transfer{ID: id, From: 0, To: 0, Amount: 1}, "decided")
+	// A running replay locks the table. Restart the server and remove the table, as an incorrect restore would.
+	participant.exec("SET GLOBAL innodb_lock_wait_timeout = 1")
+	participant.kill()
+	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
+	defer cancel()
+	participant.resolver.Stop()
+	participant.startWritable(ctx)
+	participant.exec("RENAME TABLE bank.log TO bank.gone")
+	participant.resolver.Start()
+	fx.setUnreachable(fx.nodes[0].name, false)
+	fx.waitFor("the failure is reported", recoveryTimeout, func() bool { return participant.resolver.State().Failing == 1 })
+}
+
+// onlyUnresolved returns the participant's only unresolved transaction, as shown to an operator.
+func (fx *fixture) onlyUnresolved() txresolver.Transaction {
+	fx.t.Helper()
+	list, err := fx.nodes[1].resolver.List(fx.t.Context())
+	if err != nil || len(list) != 1 || !list[0].ReplayFailed || list[0].Attempts == 0 || !strings.Contains(list[0].Err.Error(), "1146") {
+		fx.t.Fatalf("%+v (%v), want one transaction lost because of a missing table", list, err)
+	}
+	t, err := fx.nodes[1].resolver.Find(fx.t.Context(), list[0].TxnID)
+	if err != nil || t.Database != "bank" || len(t.Statements) != 2 || t.Participant != fx.nodes[1].name {
+		fx.t.Fatalf("%+v: %v", t, err)
+	}
+	return t
+}
+
+// discardAndApplyManually discards a transaction that cannot be replayed and then runs its statements manually, as an operator would.
+func (fx *fixture) discardAndApplyManually() {
+	participant := fx.nodes[1]
+	fx.createUnreplayable("discarded")
+	t := fx.onlyUnresolved()
+	if err := participant.resolver.Discard(fx.t.Context(), t.TxnID); err != nil {
+		fx.t.Fatal(err)
+	}
+	if err := participant.resolver.Discard(fx.t.Context(), t.TxnID); !errors.Is(err, txresolver.ErrNoTransaction) {
+		fx.t.Errorf("discarded twice: %v", err)
+	}
+	participant.exec("RENAME TABLE bank.gone TO bank.log")
+	err := participant.db.Session(fx.t.Context(), func(c *dba.Conn) error {
+		statements := []string{"USE bank"}
+		for i := range t.Statements {
+			statements = append(append(statements, t.Statements[i].SetupSQL()...), string(t.Statements[i].SQL))
+		}
+		return c.Exec(fx.t.Context(), statements...)
+	})
+	if err != nil {
+		fx.t.Fatal(err)
+	}
+	fx.waitResolved()
+	if !fx.checkAtomic("discarded") {
+		fx.t.Error("the redo record does not contain the whole transaction")
+	}
+}
+
+// replayOnChangedRows changes a row after a decided transaction loses its connection and before it is replayed. The replay then affects different rows. It must still commit, and a metric must report the mismatch.
+func (fx *fixture) replayOnChangedRows() {
+	participant := fx.nodes[1]
+	participant.resolver.Stop()
+	fx.crashGatewayAt(transfer{ID: "changed", From: 1, To: 1, Amount: 2}, "decided")
+	fx.waitFor("the transaction's rows are unlocked", recoveryTimeout, func() bool {
+		// innodb_trx is unsuitable here: its cache is never refreshed while it is polled more than ten times per second.
+		_, err := participant.queryValue("SELECT id FROM bank.account WHERE id = 1 FOR UPDATE NOWAIT")
+		return err == nil
+	})
+	if got := participant.counter("pelorus_redo_changed_rows_total"); got != 0 {
+		fx.t.Errorf("changed-rows counter is %v before the replay, want 0", got)
+	}
+	participant.exec("UPDATE bank.account SET id = 100 WHERE id = 1")
+	participant.resolver.Start()
+	fx.waitResolved()
+	if !fx.checkAtomic("changed") {
+		fx.t.Error("the transaction is not committed everywhere")
+	}
+	if got := participant.counter("pelorus_redo_changed_rows_total"); got != 1 {
+		fx.t.Errorf("changed-rows counter is %v, want 1", got)
+	}
+	participant.exec("UPDATE bank.account SET id = 1, balance = balance + 2 WHERE id = 100")
+}
+
+// counter returns the value of a counter of the node's resolver.
+func (n *node) counter(name string) float64 {
+	n.t.Helper()
+	metrics, err := n.metrics.Gather()
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	for _, f := range metrics {
+		if f.GetName() == name {
+			return f.GetMetric()[0].GetCounter().GetValue()
+		}
+	}
+	n.t.Fatalf("there is no metric %s", name)
+	return 0
+}
+
+// discardWhileCommitting checks that a transaction cannot be discarded while a gateway is committing it. The resolver loop is stopped so that it cannot abort the transaction in a slow run.
+func (fx *fixture) discardWhileCommitting() {
+	fx.nodes[1].stopResolver()
+	<-fx.nodes[1].done
+	defer fx.nodes[1].runResolver()
+	g := fx.newGateway()
+	var err error
+	commitErr := g.run(fx.t.Context(), transfer{ID: "in use", From: 3, To: 3, Amount: 1}, txn.Hooks{At: func(s string) {
+		if s != "prepared" {
+			return
+		}
+		list, lerr := fx.nodes[1].resolver.List(fx.t.Context())
+		if lerr != nil || len(list) != 1 {
+			fx.t.Errorf("%+v: %v", list, lerr)
+			return
+		}
+		err = fx.nodes[1].resolver.Discard(fx.t.Context(), list[0].TxnID)
+	}})
+	if !errors.Is(err, txresolver.ErrInUse) {
+		fx.t.Errorf("discard: %v, want ErrInUse", err)
+	}
+	fx.waitResolved()
+	if !fx.checkAtomic("in use") || commitErr != nil {
+		fx.t.Errorf("the transaction is not committed: %v", commitErr)
+	}
+}
