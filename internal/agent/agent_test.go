@@ -89,11 +89,11 @@ func unexplainedFields(st *tabletv1.FullStatus) []string {
 			part = part[:cut]
 		}
 		return slices.Contains([]string{
-			"lease.confirmations", "lease.promised_term", "lease.promised_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", // nothing went wrong
+			"lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", // nothing went wrong
 			"host.paused_until",         // the host never paused
 			"server.commit_blocked_for", // not the primary
 			"redo.oldest_at",            // no redo records
-		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.reign_left"}, field) && st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
+		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.leadership_left"}, field) && st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
 			strings.HasPrefix(field, "replication.") && !st.GetReplication().GetConfigured() ||
 			strings.HasPrefix(field, "lag") && !st.GetReplication().GetConfigured()
 	})

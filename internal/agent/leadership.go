@@ -193,7 +193,7 @@ func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 		return fmt.Errorf("%s; failed to disconnect clients: %w", reason, err)
 	}
 	a.lease.Resign()
-	a.log.Error("reign_given_up", "term", term, "reason", reason, "next", "check the disk of this host")
+	a.log.Error("leadership_released", "term", term, "reason", reason, "next", "check the disk of this host")
 	return errors.New(reason)
 }
 
@@ -266,7 +266,7 @@ func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	}
 	if err := a.stateFile.Resume(seen); err == nil { // fails if a new reparent has started
 		a.setTempSource(nil)
-		a.log.Warn("reign_goes_on", "term", term, "reason", "the reparent that was ending this term is no longer running")
+		a.log.Warn("primary_term_resumed", "term", term, "reason", "the reparent that was ending this term is no longer running")
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -153,7 +154,7 @@ func checkTopologyOutage(s *shard, store *partitionableStore) {
 	s.t.Helper()
 	a := s.tablets[0]
 	outage := 10 * time.Second
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		outage = time.Minute
 	}
 	w := s.write(a)

@@ -395,7 +395,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState
 // promote makes the server a primary but leaves it fenced.
 func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d DesiredState) (position string, err error) {
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil { // on failure, transactions that were received again are saved too
-		a.log.Warn("cut_off_not_noted", "term", d.Term, "error", err)
+		a.log.Warn("promotion_state_not_recorded", "term", d.Term, "error", err)
 	}
 	return rp.Promote(ctx, repl.Promotion{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
 }

@@ -84,11 +84,11 @@ const (
 
 // termRules covers every RPC of the tablet service.
 var termRules = map[string]termRule{
-	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC, "ListTransactions": readOnlyRPC, "ListExtra": readOnlyRPC, "ReadExtra": readOnlyRPC,
+	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC, "ListTransactions": readOnlyRPC, "ListErrant": readOnlyRPC, "ReadErrant": readOnlyRPC,
 	"SendData": readOnlyRPC, // only sends a copy; InstallClone checks the term
 	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm, "StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
-	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveExtra": rejectsBadTerm, "Clone": rejectsBadTerm, "InstallClone": rejectsBadTerm,
-	"ConfirmReign":       declinesBadTerm,
+	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveErrant": rejectsBadTerm, "Clone": rejectsBadTerm, "InstallClone": rejectsBadTerm,
+	"ConfirmLeadership":       declinesBadTerm,
 	"StartServer":        termIndependent, // the server starts fenced and gets its role from the topology
 	"StopServer":         termIndependent, // can only stop writes
 	"ExecuteSql":         termIndependent, // equivalent to an administrator's session on the server

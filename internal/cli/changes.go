@@ -25,7 +25,7 @@ func (a *opsCommands) changesCommand() *cobra.Command {
 		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
 		Example: "  pelorus changes commerce --table orders --table customer:id,email",
 		GroupID: GroupCluster, Args: ExactArgs("KEYSPACE"),
-		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are delivered again.\n\nSee docs/changes.md for the output format and the delivery guarantees.",
+		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := connect.NewRequest(&controlv1.WatchChangesRequest{Keyspace: &args[0], KeyRange: &keys})
 			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes

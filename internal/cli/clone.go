@@ -19,7 +19,7 @@ func (a *App) tabletClone() *cobra.Command {
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
 		Args:    ExactArgs("ALIAS"),
-		Long:    "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, which exist only on this tablet, are saved to a file first\n(see `pelorus tablet extra`). The old data is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command returns immediately, and the clone runs as a background workflow.",
+		Long:    "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, which exist only on this tablet, are saved to a file first\n(see `pelorus tablet errant`). The old data is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command returns immediately, and the clone runs as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(CurrentUser())}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
@@ -37,7 +37,7 @@ func (a *App) tabletClone() *cobra.Command {
 
 func (a *App) tabletErrant() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "extra ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
+		Use: "errant ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
 		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, this command lists\nthose files. With NAME, it prints one file: the binlog events as executable\nstatements, with the changed rows in comments.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {

@@ -149,7 +149,7 @@ STEP         STATE  ATTEMPTS  TOOK  CHANGES               ERROR
 copy         done   1         1.5s  tables on the targets  -
   zone1-101  -      -         1s    create t              -
 `},
-		{"recovery allow shop/-80", "\nrecoveries of shop/-80 are allowed again; acknowledged 1 failure\n"},
+		{"recovery acknowledge shop/-80", "\nrecoveries of shop/-80 are allowed again; acknowledged 1 failure\n"},
 		{"orchestrator mode", `
 SCOPE    MODE     BY   SINCE
 cluster  act      -    -
@@ -215,12 +215,12 @@ func TestOrchestratorRequests(t *testing.T) {
 		args string
 		want proto.Message
 	}{
-		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --cure rejoin", &controlv1.ListRecoveriesRequest{
+		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action rejoin", &controlv1.ListRecoveriesRequest{
 			Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"), Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
 		{"recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum()}},
 		{"recovery list", &controlv1.ListRecoveriesRequest{}},
-		{"recovery allow shop.x", &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: proto.String("ann")}},
-		{"recovery allow shop/-80", &controlv1.AcknowledgeRecoveryRequest{Keyspace: shop, Shard: shard, By: proto.String("ann")}},
+		{"recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: proto.String("ann")}},
+		{"recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{Keyspace: shop, Shard: shard, By: proto.String("ann")}},
 		{"orchestrator mode observe", &controlv1.SetModeRequest{Scope: &orchv1.Scope{}, Observe: proto.Bool(true), By: proto.String("ann")}},
 		{"orchestrator mode act shop", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop}, Observe: proto.Bool(false), By: proto.String("ann")}},
 		{"orchestrator mode inherit --keyspace shop --shard -80", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
@@ -245,7 +245,7 @@ func TestOrchestratorRequests(t *testing.T) {
 func TestOrchestratorUsageErrors(t *testing.T) {
 	for _, args := range []string{
 		"recovery list a b", "recovery list shop/", "recovery list shop --keyspace shop", "recovery list --shard -80", "recovery list --since yesterday", "recovery list --run --declined",
-		"recovery show", "recovery allow", "recovery allow /x", "orchestrator mode loud", "orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
+		"recovery show", "recovery acknowledge", "recovery acknowledge /x", "orchestrator mode loud", "orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
 		"maintenance start --reason x", "maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z", "maintenance start --until soon", "maintenance end",
 	} {
 		f := new(fakeOrchestrator)

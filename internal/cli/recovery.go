@@ -32,7 +32,7 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Action: FlagIfSet(cmd, "cure", action)}
+			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Action: FlagIfSet(cmd, "action", action)}
 			if req.Since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
@@ -56,7 +56,7 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	where.register(cmd)
-	cmd.Flags().StringVar(&action, "cure", "", "list only recoveries with this action, such as emergency_reparent")
+	cmd.Flags().StringVar(&action, "action", "", "list only recoveries with this action, such as emergency_reparent")
 	cmd.Flags().StringVar(&since, "since", "", "omit recoveries that ended before this time (2026-11-21T15:04:05Z) or longer ago than this (2h)")
 	cmd.Flags().BoolVar(&run, "run", false, "list only recoveries that were started")
 	cmd.Flags().BoolVar(&declined, "declined", false, "list only recoveries that were considered but not started")
@@ -149,8 +149,8 @@ func (a *opsCommands) printField(name, value string) {
 
 func (a *opsCommands) recoveryAllow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "allow ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
-		Example: "  pelorus recovery allow commerce/-80",
+		Use: "acknowledge ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
+		Example: "  pelorus recovery acknowledge commerce/-80",
 		Args:    ExactArgs("ID|KEYSPACE/SHARD"),
 		Long:    "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
 		RunE: func(cmd *cobra.Command, args []string) error {

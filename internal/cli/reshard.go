@@ -21,7 +21,7 @@ import (
 func (a *opsCommands) reshardCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reshard", Short: "Split or merge shards online", GroupID: GroupCluster, RunE: HelpOnly,
-		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target shards.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as KEYSPACE.NAME, with a NAME of your choice.\nSee docs/resharding.md for a walkthrough.",
+		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target shards.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.reshardCreate())
 	cmd.AddCommand(a.migrationCommands()...)
@@ -31,7 +31,7 @@ func (a *opsCommands) reshardCommand() *cobra.Command {
 func (a *opsCommands) moveTablesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: GroupCluster, RunE: HelpOnly,
-		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See docs/resharding.md for a walkthrough.",
+		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
 	cmd.AddCommand(a.migrationCommands()...)
@@ -192,7 +192,7 @@ type copyFlags struct {
 }
 
 func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.fullSpeed, "full-speed", false, "disable throttling (the copy may slow down application queries)")
+	cmd.Flags().BoolVar(&c.fullSpeed, "no-throttle", false, "disable throttling (the copy may slow down application queries)")
 	cmd.Flags().Int32Var(&c.priority, "priority", 0, "priority of the copy; lower-priority copies that use one of the same shards wait for it")
 }
 

@@ -36,7 +36,7 @@ func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.DurationVar(&cfg.Lease, "lease", cfg.Lease, "primary lease duration; a primary that cannot renew its lease in this time fences itself")
 		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval, "interval between heartbeat writes on a primary")
 		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval, "interval between status polls of the MySQL server")
-		f.DurationVar(&cfg.ReconcileInterval, "keep-interval", cfg.ReconcileInterval, "interval between reconciliations of the server with its desired state (changes also trigger one)")
+		f.DurationVar(&cfg.ReconcileInterval, "reconcile-interval", cfg.ReconcileInterval, "interval between reconciliations of the server with its desired state (changes also trigger one)")
 		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields, "for testing: status field numbers to omit, such as 11,12.4, to simulate an older release")
 		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes, "report the tablet as unhealthy when free disk space falls below this many bytes")
 	}

@@ -152,7 +152,7 @@ func (a *App) tabletStart() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&lose, "lose-received", false, "allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged writes may be lost)")
+	cmd.Flags().BoolVar(&lose, "accept-data-loss", false, "allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged writes may be lost)")
 	return cmd
 }
 

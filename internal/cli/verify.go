@@ -25,7 +25,7 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 		Example: "  pelorus verify commerce --wait",
 		GroupID: GroupCluster,
 		Args:    ExactArgs("KEYSPACE[/SHARD]"),
-		Long:    "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs online and changes no data. The servers checksum each table in chunks,\nand rows are compared only where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. See docs/verify.md for details.",
+		Long:    "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs online and changes no data. The servers checksum each table in chunks,\nand rows are compared only where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. See docs/guides/verify.md for details.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], ".") {
 				return a.verifyMigration(cmd, args[0], operationFlags{wait: wait}, every)

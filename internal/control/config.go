@@ -34,7 +34,7 @@ type Config struct {
 	TokenFile string
 	// Name identifies this node in locks and logs. It defaults to the host and port.
 	Name string
-	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries. See docs/hooks.md.
+	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries. See docs/guides/hooks.md.
 	HooksFile string
 	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it, because a rejected login shows that a server is alive.
 	CredentialsFile string

@@ -106,7 +106,7 @@ func (s *Server) checkReleases(ctx context.Context, f *doctor.Findings, status *
 		}
 	}
 	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
-		f.Add(doctor.Info, "analyses_blind", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
+		f.Add(doctor.Info, "analyses_limited", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
 			"upgrade these agents; the orchestrator does not act on missing facts")
 	}
 	return advice

@@ -15,6 +15,6 @@ func recoveryErrors() []Info {
 		{Code: PolicyInvalid, Errno: 1105, State: "HY000", RPC: InvalidArgument,
 			Text: "invalid orchestrator policy: %s", Args: []string{"detail"},
 			Cause: "A mode, maintenance window or recovery acknowledgement is incomplete or exceeds a limit.",
-			Hint:  "Correct the value named in the message. See docs/orchestrator.md."},
+			Hint:  "Correct the value named in the message. See docs/guides/orchestrator.md."},
 	}
 }

@@ -80,8 +80,8 @@ func (c *Config) Validate() error {
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
 		{"merge-bytes", c.MergeBytes, 1 << 20, 1 << 40},
-		{"held-statements", c.BufferStatements, 1, 100_000},
-		{"held-bytes", c.BufferBytes, 64 << 10, 1 << 40},
+		{"buffer-statements", c.BufferStatements, 1, 100_000},
+		{"buffer-bytes", c.BufferBytes, 64 << 10, 1 << 40},
 		{"memory", c.memory(), max(minMemory, minMemoryPackets*c.MaxPacket), 1 << 50},
 	} {
 		if n.v < n.lo || n.v > n.hi {
@@ -92,7 +92,7 @@ func (c *Config) Validate() error {
 		name string
 		v    time.Duration
 	}{
-		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"wait-primary", c.WaitPrimary}, {"write-timeout", c.WriteTimeout},
+		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary}, {"write-timeout", c.WriteTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
 	} {
 		if d.v < 0 {

@@ -123,7 +123,7 @@ func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 // newEvictionCounter creates the counter of stalled clients that were disconnected.
 func newEvictionCounter() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "pelorus_gateway_clients_cut_total", Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
+		Name: "pelorus_gateway_clients_disconnected_total", Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
 	}, []string{"for"})
 }
 
@@ -135,9 +135,9 @@ type memoryCollector struct {
 
 var (
 	memoryBytesDesc        = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.", []string{"state"}, nil)
-	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_claims_total", "Memory reservations that were not granted immediately.", []string{"result"}, nil)
-	bufferedDesc           = prometheus.NewDesc("pelorus_gateway_held_statements", "Statements buffered while waiting for a primary.", nil, nil)
-	bufferRejectedDesc     = prometheus.NewDesc("pelorus_gateway_held_refused_total", "Statements rejected because the failover buffer was full.", nil, nil)
+	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_reservations_total", "Memory reservations that were not granted immediately.", []string{"result"}, nil)
+	bufferedDesc           = prometheus.NewDesc("pelorus_gateway_buffered_statements", "Statements buffered while waiting for a primary.", nil, nil)
+	bufferRejectedDesc     = prometheus.NewDesc("pelorus_gateway_buffer_rejected_total", "Statements rejected because the failover buffer was full.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.

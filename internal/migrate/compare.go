@@ -23,11 +23,11 @@ import (
 // Keys of the workflow facts that a diff records.
 const (
 	// FactRows counts the compared rows, FactWrong those that differ, and FactUnverified those that changed too fast to be compared.
-	FactRows, FactWrong, FactUnverified = "rows", "wrong_rows", "restless_rows"
+	FactRows, FactWrong, FactUnverified = "rows", "wrong_rows", "unverified_rows"
 	// factCheckpoint holds a checkpoint. The counts above also include the current table, which the next attempt restarts. Older binaries store a list under this key, so neither version resumes from state older than an attempt by the other.
 	factCheckpoint = "compared"
 	// factEqual is the stream generation in which all rows were found equal. From then on, the conflict keys on the targets identify all rows that may differ.
-	factEqual = "equal_in_leg"
+	factEqual = "equal_in_generation"
 )
 
 const (

@@ -35,7 +35,7 @@ func (j *Job) completeSteps() []run.Step {
 	}
 	if j.Completing.GetRenameTables() {
 		steps = append(slices.Insert(steps, 1, run.Step{
-			Step: workflow.Step{Name: "look at names", Changes: "nothing: checks that the tables on the old shards can be renamed", ReadOnly: true, Tries: maxStepAttempts},
+			Step: workflow.Step{Name: "check names", Changes: "nothing: checks that the tables on the old shards can be renamed", ReadOnly: true, Tries: maxStepAttempts},
 			Do:   j.checkRetiredNames,
 		}), run.Step{
 			Step: workflow.Step{Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"), NoReturn: "traffic cannot be reversed without the old tables"},
@@ -134,7 +134,7 @@ func (j *Job) cancelSteps(keepData bool) []run.Step {
 	}}
 	if keepData {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "make indexes", Changes: "builds the missing indexes of the tables kept on the targets"},
+			Step: workflow.Step{Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets"},
 			Do:   j.buildDeferredIndexes,
 		})
 	} else {

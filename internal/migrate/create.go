@@ -42,11 +42,11 @@ func (j *Job) createSteps() []run.Step {
 			Do:   j.announce, Undo: j.finishMovement,
 		},
 		{
-			Step: workflow.Step{Name: "make tables", Changes: "creates empty tables on the targets", Tries: maxStepAttempts},
+			Step: workflow.Step{Name: "create tables", Changes: "creates empty tables on the targets", Tries: maxStepAttempts},
 			Do:   j.createTables, Undo: j.dropCreatedTables,
 		},
 		{
-			Step: workflow.Step{Name: "make streams", Changes: "creates the streams on the targets at the sources' current positions", Tries: maxStepAttempts},
+			Step: workflow.Step{Name: "create streams", Changes: "creates the streams on the targets at the sources' current positions", Tries: maxStepAttempts},
 			Do:   j.createStreams, Undo: j.dropStreams,
 		},
 		{
@@ -201,7 +201,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	if err := w.Save(ctx); err != nil {
 		return err
 	}
-	if err := w.Point("tables are written down"); err != nil {
+	if err := w.Point("tables recorded"); err != nil {
 		return err
 	}
 	definitions, keys, err := j.definitions(ctx, from, tables, onTarget)

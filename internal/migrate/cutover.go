@@ -44,7 +44,7 @@ const (
 
 func (j *Job) precheckStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "look", Changes: "nothing: checks that the copy is complete and waits for low stream lag", ReadOnly: true, Tries: 2},
+		Step: workflow.Step{Name: "precheck", Changes: "nothing: checks that the copy is complete and waits for low stream lag", ReadOnly: true, Tries: 2},
 		Do:   j.precheck,
 	}
 }
@@ -58,7 +58,7 @@ func (j *Job) cutoverSteps() []run.Step {
 	}
 	return append(steps,
 		run.Step{
-			Step: workflow.Step{Name: "come near", Changes: "recopies rows with conflict keys and waits for the streams to catch up", ReadOnly: true, Tries: maxStepAttempts},
+			Step: workflow.Step{Name: "reduce lag", Changes: "recopies rows with conflict keys and waits for the streams to catch up", ReadOnly: true, Tries: maxStepAttempts},
 			Do:   j.reduceLag,
 		},
 		run.Step{
@@ -80,7 +80,7 @@ func (j *Job) cutoverSteps() []run.Step {
 			Do:   j.waitWritable,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "turn streams", Changes: "starts reverse replication to the previously serving shards"},
+			Step: workflow.Step{Name: "reverse streams", Changes: "starts reverse replication to the previously serving shards"},
 			Do:   j.reverseStreams,
 		},
 	)

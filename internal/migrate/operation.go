@@ -160,5 +160,5 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 	if !toTargets {
 		undo = func(context.Context, *run.Work) error { return nil } // the shards that take writes are always safe to read
 	}
-	return run.Step{Step: workflow.Step{Name: "lead reads", Changes: changes, Tries: maxStepAttempts}, Do: to(toTargets), Undo: undo}
+	return run.Step{Step: workflow.Step{Name: "switch reads", Changes: changes, Tries: maxStepAttempts}, Do: to(toTargets), Undo: undo}
 }

@@ -20,7 +20,7 @@ type ConflictKey struct {
 
 const (
 	// ConflictTable is the table in which a target stores the conflict keys of each incoming stream. It has one row per key, however often that key conflicted.
-	ConflictTable = "_pelorus.doubt"
+	ConflictTable = "_pelorus.conflict_key"
 	// ConflictTableDefinition lists the columns and keys of ConflictTable. id is the SHA-256 of the encoded conflict key. old marks conflicts that predate the running diff.
 	ConflictTableDefinition = "stream varbinary(190) NOT NULL, id binary(32) NOT NULL, old tinyint NOT NULL DEFAULT 0, what longblob NOT NULL, PRIMARY KEY (stream, id)"
 	// conflictsPerStatement limits how many conflict keys one statement modifies.

@@ -235,7 +235,7 @@ func TestLogged(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.change(killPrimary)
 		b.advance(time.Second)
-		if l := find(b, "recovery_begun"); len(l) != 1 || l[0].Evidence.Problem != "primary_server_dead" || len(l[0].Evidence.Observations) == 0 || l[0].Why == "" {
+		if l := find(b, "recovery_started"); len(l) != 1 || l[0].Evidence.Problem != "primary_server_dead" || len(l[0].Evidence.Observations) == 0 || l[0].Why == "" {
 			t.Errorf("started: %+v", l)
 		}
 	})

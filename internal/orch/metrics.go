@@ -23,9 +23,9 @@ func newMetrics(l *Orchestrator) *metrics {
 		orch:     l,
 		findings: prometheus.NewDesc("pelorus_orchestrator_findings", "Current findings in all shards, by code and status.", []string{"code", "verdict"}, nil),
 		shards:   prometheus.NewDesc("pelorus_orchestrator_shards", "Shards watched by this node, by whether it owns them.", []string{"acts"}, nil),
-		started:  counter("recoveries_begun_total", "Recoveries started by this node.", "cure"),
-		declined: counter("recoveries_declined_total", "Recoveries that this node declined and recorded in the journal.", "cure"),
-		ended:    counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.", "cure", "outcome"),
+		started:  counter("recoveries_begun_total", "Recoveries started by this node.", "action"),
+		declined: counter("recoveries_declined_total", "Recoveries that this node declined and recorded in the journal.", "action"),
+		ended:    counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.", "action", "outcome"),
 		step: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "pelorus_orchestrator_step_seconds", Help: "Duration of one analysis pass over one shard.", Buckets: []float64{1e-5, 1e-4, 1e-3, 1e-2, 0.1, 1},
 		}),

@@ -385,7 +385,7 @@ func TestMetrics(t *testing.T) {
 			names = append(names, f.GetName())
 		}
 		want := []string{
-			"pelorus_orchestrator_findings", "pelorus_orchestrator_recoveries_begun_total", "pelorus_orchestrator_recoveries_declined_total",
+			"pelorus_orchestrator_findings", "pelorus_orchestrator_recoveries_started_total", "pelorus_orchestrator_recoveries_declined_total",
 			"pelorus_orchestrator_recoveries_ended_total", "pelorus_orchestrator_shards", "pelorus_orchestrator_step_seconds",
 		}
 		if !slices.Equal(names, want) {

@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -40,7 +41,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Limits for TestThousandShards. The machine may be busy with other tests, so the 100-shard run has the same limits, and detectWithin applies to the median of simultaneous failures.
+// Limits for TestFootprintOfThousandShards. The machine may be busy with other tests, so the 100-shard run has the same limits, and detectWithin applies to the median of simultaneous failures.
 const (
 	detectWithin = 2 * time.Second
 	// detectWorst limits any single detection, which a busy machine may delay.
@@ -216,13 +217,13 @@ func shardName(i int) (keyspace, shard string) {
 	return fmt.Sprintf("k%d", i/perKeyspace), from + "-" + to
 }
 
-// TestThousandShards has one node watch a thousand shards whose agents report twice a second. Failures must be detected quickly, without spurious recoveries and with bounded memory. The short run uses a hundred shards. Under the race detector, which is ten times slower, it uses twenty, because agents that report late would correctly be flagged.
-func TestThousandShards(t *testing.T) {
+// TestFootprintOfThousandShards has one node watch a thousand shards whose agents report twice a second. Failures must be detected quickly, without spurious recoveries and with bounded memory. The short run uses a hundred shards. Under the race detector, which is ten times slower, it uses twenty, because agents that report late would correctly be flagged.
+func TestFootprintOfThousandShards(t *testing.T) {
 	shards, idle := 100, 3*time.Second
 	switch {
 	case raceEnabled:
 		shards = 20
-	case os.Getenv("PELORUS_LONG") != "":
+	case testenv.AtLeast(testenv.Long):
 		shards, idle = 1000, 30*time.Second
 	}
 	empty := liveMemory()
@@ -401,7 +402,7 @@ func (n *node) detected(what string, shards ...int) {
 	median, worst := took[len(took)/2], took[len(took)-1]
 	n.t.Logf("failure of %s: recoveries started after %s (median), %s (maximum)", what, median.Round(time.Millisecond), worst.Round(time.Millisecond))
 	limit := detectWorst
-	if os.Getenv("PELORUS_LONG") != "" { // the long run has the machine to itself
+	if testenv.AtLeast(testenv.Long) { // the long run has the machine to itself
 		limit = detectWithin
 	}
 	if late := worst > limit || len(took) > 1 && median > detectWithin; late && !raceEnabled {

@@ -56,7 +56,7 @@ func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in deci
 		maps.DeleteFunc(w.attempts, func(_ string, last startAttempt) bool { return time.Since(last.at) > startFailureTTL })
 		w.mu.Unlock()
 		w.wake()
-		attrs := []slog.Attr{slog.String("workflow", req.ID), slog.String("cure", req.Kind), slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
+		attrs := []slog.Attr{slog.String("workflow", req.ID), slog.String("action", req.Kind), slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
 			slog.String("why", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence))}
 		if err != nil {
 			if ctx.Err() == nil {

@@ -22,9 +22,9 @@ import (
 // Log event names.
 const (
 	eventFinding        obs.EventName = "finding"
-	eventFindingCleared obs.EventName = "finding_over"
-	eventStarted        obs.EventName = "recovery_begun"
-	eventStartFailed    obs.EventName = "recovery_not_begun"
+	eventFindingCleared obs.EventName = "finding_cleared"
+	eventStarted        obs.EventName = "recovery_started"
+	eventStartFailed    obs.EventName = "recovery_start_failed"
 )
 
 // minStepInterval is the minimum time between two analysis passes over a shard.
@@ -234,6 +234,6 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 func findingAttrs(d decision.Decided) []slog.Attr {
 	return []slog.Attr{
 		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("says", d.Description),
-		slog.String("verdict", d.Status.String()), slog.String("cure", string(d.Action)), slog.String("why", d.Decision.Reason),
+		slog.String("verdict", d.Status.String()), slog.String("action", string(d.Action)), slog.String("why", d.Decision.Reason),
 	}
 }

@@ -428,7 +428,7 @@ func TestDependenciesHaveReasons(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	doc, err := os.ReadFile(filepath.Join(root, "docs/dependencies.md"))
+	doc, err := os.ReadFile(filepath.Join(root, "docs/design/dependencies.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -438,10 +438,10 @@ func TestDependenciesHaveReasons(t *testing.T) {
 		used := slices.ContainsFunc(direct, func(p string) bool { return p == path || strings.HasPrefix(p, path+"/") })
 		named := strings.Contains(string(doc), "`"+path+"`")
 		if used && !named {
-			t.Errorf("docs/dependencies.md does not explain why %s is needed", path)
+			t.Errorf("docs/design/dependencies.md does not explain why %s is needed", path)
 		}
 		if !used && named {
-			t.Errorf("docs/dependencies.md names %s, which nothing imports", path)
+			t.Errorf("docs/design/dependencies.md names %s, which nothing imports", path)
 		}
 	}
 }

@@ -23,13 +23,13 @@ import (
 var detectionFaults = []fault{
 	{name: "starved", inject: dropReplicaAcks, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "fault duration; MariaDB: 20 s", maxRounds: 2},
 	{name: "primary_locked", inject: lockPrimary, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
-	{name: "server_stands_still", inject: pauseServer, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
+	{name: "server_paused", inject: pauseServer, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "replica_lags", inject: lagReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
-	{name: "replica_turned_away", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
+	{name: "replica_connection_denied", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_diverges", inject: divergeReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_fails", inject: breakReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "killed_in_backup", inject: killDuringBackup, wantNewPrimary: true, maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2},
-	{name: "handed_over_in_backup", inject: reparentAndKillDuringBackup, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2},
+	{name: "reparented_in_backup", inject: reparentAndKillDuringBackup, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2},
 	{name: "replica_silent_too", inject: killWithReplicaPaused, wantNewPrimary: true, maxUnknown: 1, allowedErrors: []string{"PLR1301", "PLR1304"}, target: "until the replica responds", maxRounds: 1},
 }
 

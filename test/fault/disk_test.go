@@ -38,7 +38,7 @@ var diskErrors = []string{"is full", "No space left on device", "disk full"}
 // TestFullDisk runs the part of the fault table that requires a separate disk for each tablet.
 func TestFullDisk(t *testing.T) {
 	if !long() {
-		t.Skip("needs six servers with separate disks; set PELORUS_LONG to run")
+		t.Skip("needs six servers with separate disks; set PELORUS_TIER=long to run")
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {

@@ -18,13 +18,14 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // long reports whether long tests are enabled (`make test-long`).
-func long() bool { return os.Getenv("PELORUS_LONG") != "" }
+func long() bool { return testenv.AtLeast(testenv.Long) }
 
 // TestSequentialFaults injects all faults into one cluster per flavor, so that each fault also encounters the state left by earlier ones.
 func TestSequentialFaults(t *testing.T) {

@@ -49,14 +49,14 @@ var faults = []fault{
 	{name: "bad_network", inject: badNetwork, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "overload", inject: overload, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "gateway_stopped", inject: stopGateway, allowedErrors: []string{"connection refused"}, target: "restart time", long: true},
-	{name: "host_cut_off", inject: partitionPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s"},
+	{name: "host_partitioned", inject: partitionPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s"},
 	{name: "server_killed", inject: killServer, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "1.0 s, 3 s"},
-	{name: "walled_off", inject: firewallPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "detection time: 20 s", long: true, maxRounds: 2},
+	{name: "firewalled", inject: firewallPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "detection time: 20 s", long: true, maxRounds: 2},
 	{name: "both_killed", inject: killAgentAndServer, wantNewPrimary: true, maxUnknown: 1, target: "2 s, 4 s"},
 	{name: "successor_killed", inject: killSuccessor, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "lease duration + 3 s", long: true, maxRounds: 2},
 	{name: "paused", inject: pausePrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s", long: true},
-	{name: "etcd_away", inject: topoOutage, wantNoDowntime: true, long: true, maxRounds: 2},
-	{name: "control_away", inject: controlOutage, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "etcd_down", inject: topoOutage, wantNoDowntime: true, long: true, maxRounds: 2},
+	{name: "control_down", inject: controlOutage, wantNoDowntime: true, long: true, maxRounds: 2},
 }
 
 func plannedReparent(s *siteFixture) (restore func()) {

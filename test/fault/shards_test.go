@@ -13,7 +13,7 @@ import (
 // TestShards runs the part of the fault table that needs several shards. It reparents all of them at once.
 func TestShards(t *testing.T) {
 	if !long() {
-		t.Skip("needs twelve servers; set PELORUS_LONG to run")
+		t.Skip("needs twelve servers; set PELORUS_TIER=long to run")
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {

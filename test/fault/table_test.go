@@ -34,10 +34,10 @@ func TestTable(t *testing.T) {
 // TestCrossCell runs part of the fault table with commits that need a semi-sync ACK from another cell. One replica shares the first primary's cell, so its ACK does not count.
 func TestCrossCell(t *testing.T) {
 	if !long() {
-		t.Skip("needs six more servers; set PELORUS_LONG to run")
+		t.Skip("needs six more servers; set PELORUS_TIER=long to run")
 	}
 	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
-		return !slices.Contains([]string{"both_killed", "host_cut_off", "planned"}, f.name)
+		return !slices.Contains([]string{"both_killed", "host_partitioned", "planned"}, f.name)
 	})
 	for i := range chosen {
 		chosen[i].name, chosen[i].maxRounds = "cross_cell_"+chosen[i].name, 3

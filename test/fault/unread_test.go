@@ -68,7 +68,7 @@ func exhaustPool(w *fixture) {
 		})
 	}
 	wg.Wait()
-	disconnected, err := g.metric("pelorus_gateway_clients_cut_total", `for="connection"`)
+	disconnected, err := g.metric("pelorus_gateway_clients_disconnected_total", `for="connection"`)
 	if err != nil || disconnected == 0 {
 		w.t.Errorf("%d clients were disconnected, %v", disconnected, err)
 	}

@@ -48,7 +48,7 @@ const (
 	// bugPerRecoveryLock gives each recovery its own lock and no claim, so that two control nodes can act on the shard concurrently.
 	bugPerRecoveryLock Bug = "locks-apart"
 	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a later failover trusts the former primary's reported position.
-	bugOmitsPromotionPosition Bug = "forgets-inheritance"
+	bugOmitsPromotionPosition Bug = "omits-promotion-position"
 )
 
 // Bugs returns all injectable bugs.

@@ -38,7 +38,7 @@ type step struct {
 
 // steps returns the steps of a recovery. Reparents use the same step names as the real workflows.
 func (w *world) steps(action analysis.Recovery) []step {
-	precheck := step{Step: workflow.Step{Name: "survey", Changes: "nothing", ReadOnly: true}, do: (*driver).precheck}
+	precheck := step{Step: workflow.Step{Name: "precheck", Changes: "nothing", ReadOnly: true}, do: (*driver).precheck}
 	revoke := step{Step: workflow.Step{Name: "revoke", Changes: "the old primary term is ended", Urgent: true}, do: (*driver).revoke, undo: (*driver).undoRevoke}
 	catchUp := step{Step: workflow.Step{Name: "catch up", Changes: "the new primary has all transactions", Urgent: true}, do: (*driver).catchUp, undo: noop}
 	swap := step{
@@ -56,7 +56,7 @@ func (w *world) steps(action analysis.Recovery) []step {
 	case analysis.PlannedReparent:
 		plan := step{Step: precheck.Step, do: (*driver).plan}
 		keepUp := step{Step: workflow.Step{Name: "catch up", Changes: "nothing", ReadOnly: true}, do: (*driver).waitForCandidate}
-		preattach := step{Step: workflow.Step{Name: "draw near", Changes: "a replica's source", Urgent: true}, do: (*driver).preattachReplica, undo: (*driver).undoPreattach}
+		preattach := step{Step: workflow.Step{Name: "attach replica", Changes: "a replica's source", Urgent: true}, do: (*driver).preattachReplica, undo: (*driver).undoPreattach}
 		demote := step{Step: workflow.Step{Name: "demote", Changes: "the old primary is fenced", Urgent: true}, do: (*driver).demote, undo: (*driver).undoDemote}
 		swap.do = (*driver).swapDemoted
 		return []step{plan, keepUp, preattach, demote, swap, establish, retype}

@@ -19,6 +19,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/sim"
@@ -32,10 +33,10 @@ var (
 	script    = flag.String("script", "", "TestScript: run the script in this file and print its log")
 	injectBug = flag.String("bug", "", "TestScript, TestSeeds: inject this bug")
 	first     = flag.Uint64("first", 1, "TestSeeds: the first seed")
-	count     = flag.Uint64("count", 0, "TestSeeds: number of seeds (default 2,000, or 100,000 with PELORUS_LONG)")
+	count     = flag.Uint64("count", 0, "TestSeeds: number of seeds (default 2,000, or 100,000 with PELORUS_TIER=long)")
 )
 
-// Number of seeds in a normal test run and with PELORUS_LONG.
+// Number of seeds in a normal test run and with PELORUS_TIER=long.
 const shortSeeds, longSeeds = 2_000, 100_000
 
 // gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would spend a third of the time on garbage collection.
@@ -45,7 +46,7 @@ func seeds() uint64 {
 	switch {
 	case *count > 0:
 		return *count
-	case os.Getenv("PELORUS_LONG") != "":
+	case testenv.AtLeast(testenv.Long):
 		return longSeeds
 	}
 	return shortSeeds
@@ -117,8 +118,8 @@ const maxSeedsPerBug = 4_000
 
 // TestSeedsFindBugs checks that random scripts, and not only the handwritten ones, detect the injected bugs.
 func TestSeedsFindBugs(t *testing.T) {
-	if os.Getenv("PELORUS_LONG") == "" {
-		t.Skip("takes minutes; set PELORUS_LONG=1 to run it")
+	if !testenv.AtLeast(testenv.Long) {
+		t.Skip("takes minutes; set PELORUS_TIER=long to run it")
 	}
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {

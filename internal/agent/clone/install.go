@@ -76,7 +76,7 @@ func (c *Cloner) Advance(ctx context.Context) (changed bool, err error) {
 		if err := c.revert(ctx); err != nil {
 			return false, fmt.Errorf("restore the server's old data: %w", err)
 		}
-		c.cfg.Log.Warn("clone_taken_back", "id", c.current().ID, "error", c.current().Error)
+		c.cfg.Log.Warn("clone_rolled_back", "id", c.current().ID, "error", c.current().Error)
 		return true, c.updateRecord(func(r *record) { r.Phase = failed })
 	}
 	return false, nil
@@ -178,7 +178,7 @@ func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 	if err != nil {
 		return err
 	}
-	c.cfg.Log.Info("clone_located", "id", r.ID, "said", r.Position, "is", position)
+	c.cfg.Log.Info("clone_position_corrected", "id", r.ID, "said", r.Position, "is", position)
 	return c.updateRecord(func(r *record) { r.Position, r.State = position, state })
 }
 

@@ -51,5 +51,5 @@ func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.Fu
 // Capabilities lists the features of this agent release, for nodes that run other releases.
 func Capabilities() []string {
 	return []string{"full_status_1", "full_status_2", "promote_1", "demote_1", "set_source_1", "receiver_hold_1", "wait_position_1", "execute_sql_1", "get_schema_1",
-		"lease_1", "confirm_reign_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_extra_1", "clone_1", "streams_1"}
+		"lease_1", "confirm_leadership_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_errant_1", "clone_1", "streams_1"}
 }

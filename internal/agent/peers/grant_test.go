@@ -68,7 +68,7 @@ func TestRequestGrant(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			_, handler := tabletv1connect.NewTabletServiceHandler(tt.agent)
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if tt.agent.confirm == nil && strings.HasSuffix(r.URL.Path, "/ConfirmReign") {
+				if tt.agent.confirm == nil && strings.HasSuffix(r.URL.Path, "/ConfirmLeadership") {
 					http.NotFound(w, r)
 					return
 				}

@@ -38,7 +38,7 @@ func (r *Rejoin) Run(ctx context.Context) {
 			case err == nil && prevErr != nil:
 				r.cfg.Tablet.TriggerReconcile() // clear the error from the status
 			case err != nil && w.primaryTerm > 0 && (prevErr == nil || prevErr.Error() != err.Error()):
-				r.cfg.Log.Warn("cut_off_not_saved", "term", w.primaryTerm, "error", err, "next", "the agent will retry")
+				r.cfg.Log.Warn("truncated_transactions_not_saved", "term", w.primaryTerm, "error", err, "next", "the agent will retry")
 			}
 		}
 	}

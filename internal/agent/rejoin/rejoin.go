@@ -102,7 +102,7 @@ func New(cfg Config) (*Rejoin, error) {
 	r.donor = clone.NewDonor(cfg.Server, cfg.DBA.User, cfg.DBA.Password, cfg.Dir)
 	r.binlogs.Dir = cfg.Server.DataDir()
 	if err := r.loadPending(); err != nil { // not fatal: the server can still run
-		cfg.Log.Error("kept_logs_unknown", "error", err, "effect", "truncated transactions will not be saved until the server or the agent restarts")
+		cfg.Log.Error("preserved_binlogs_unknown", "error", err, "effect", "truncated transactions will not be saved until the server or the agent restarts")
 	}
 	return r, nil
 }
@@ -124,7 +124,7 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 		if saved.Files > 0 {
 			s.Errant.Newest = &saved.Newest
 		} else {
-			s.Unknowns["extra.newest"] = "no errant transactions have been saved on this tablet"
+			s.Unknowns["errant.newest"] = "no errant transactions have been saved on this tablet"
 		}
 	}
 	if r.clones == nil {

@@ -35,7 +35,7 @@ func TestReport(t *testing.T) {
 		t.Helper()
 		s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
 		r.Report(s)
-		if s.Errant == nil || s.Errant.GetFiles() != number || s.Errant.GetNewest() != newest || (s.Unknowns["extra.newest"] == "") != (number > 0) {
+		if s.Errant == nil || s.Errant.GetFiles() != number || s.Errant.GetNewest() != newest || (s.Unknowns["errant.newest"] == "") != (number > 0) {
 			t.Errorf("%s: %v, %v", what, s.Errant, s.Unknowns)
 		}
 	}

@@ -159,7 +159,7 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 		return configured, err
 	}
 	if stored, _ := r.requiredPosition(); stored != "" && r.startDiscardsRelayLog(rs) {
-		return true, fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard the relay log (received %s, applied %s); promote a tablet that has these transactions with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", text(rs.Received), text(rs.Applied), ErrRefused)
+		return true, fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard the relay log (received %s, applied %s); promote a tablet that has these transactions with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", text(rs.Received), text(rs.Applied), ErrRefused)
 	}
 	if err := r.resumeApplier(ctx, rs); err != nil { // must precede stopping the receiver
 		return true, err

@@ -82,7 +82,7 @@ func ReportRequiredPosition(store PositionStore, s *tabletv1.FullStatus) {
 		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
 	if s.Replication.RequiredPosition = UnmetPosition(stored, current); s.Replication.RequiredPosition == nil {
-		s.Unknowns["replication.owed"] = "the previously received position is unknown because the server was restarted or has a new data directory"
+		s.Unknowns["replication.required_position"] = "the previously received position is unknown because the server was restarted or has a new data directory"
 	}
 }
 
@@ -240,7 +240,7 @@ func (r *Repl) checkHasData(ctx context.Context, term uint64) error {
 	if st, err := r.state(ctx); err != nil || text(st.Executed) != "" {
 		return err
 	}
-	return fmt.Errorf("cannot promote this tablet: its data was lost; promote another with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: its data was lost; promote another with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", ErrRefused)
 }
 
 // checkRequiredPosition rejects the promotion of a server that has not applied its required position. The missing transactions may exist on no other server.
@@ -254,7 +254,7 @@ func (r *Repl) checkRequiredPosition(ctx context.Context) error {
 	if err != nil || covers(st.Executed, bound) {
 		return err
 	}
-	return fmt.Errorf("cannot promote this tablet: the server lost its data or restarted before it had applied its relay log (executed %s, received %s), and the missing transactions may exist nowhere else; promote a tablet that has them, such as the former primary, with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --lose-received\": %w", text(st.Executed), bound, ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: the server lost its data or restarted before it had applied its relay log (executed %s, received %s), and the missing transactions may exist nowhere else; promote a tablet that has them, such as the former primary, with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", text(st.Executed), bound, ErrRefused)
 }
 
 // withRequiredPosition returns the union of position and the required position. A term that ends on this server must account for acknowledged transactions in both.

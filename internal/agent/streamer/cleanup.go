@@ -94,7 +94,7 @@ func (m *Streamer) logIfChanged(ctx context.Context, lastMsg string, err error) 
 		return ""
 	}
 	if ctx.Err() == nil && err.Error() != lastMsg {
-		m.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "leftovers_stay", obs.Err(err))
+		m.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "cleanup_failed", obs.Err(err))
 	}
 	return err.Error()
 }
@@ -141,7 +141,7 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 		}
 		unblocked, err := m.unblockTable(ctx, list, database, table)
 		if unblocked {
-			m.cfg.Log.Info("table_opened", "table", database+"."+table, "reason", "no workflow requires the write block")
+			m.cfg.Log.Info("table_unblocked", "table", database+"."+table, "reason", "no workflow requires the write block")
 		}
 		failed = errors.Join(failed, err) // continue with the remaining tables
 	}
@@ -332,7 +332,7 @@ func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, lis
 	if err := m.cfg.Topo.RemovePendingCleanup(ctx, mv.GetWorkflow(), m.cfg.Keyspace, m.cfg.Shard); err != nil {
 		return err
 	}
-	m.cfg.Log.Info("debt_paid", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty, "indexed", d.GetIndex(), "spared", reason)
+	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty, "indexed", d.GetIndex(), "spared", reason)
 	return nil
 }
 

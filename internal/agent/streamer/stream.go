@@ -210,7 +210,7 @@ func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd)
 		err = ddl.Kill(ctx, s.movement.GetWorkflow(), conn)
 	}
 	if err != nil {
-		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_goes_on", slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
+		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_build_kill_failed", slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
 	}
 }
 

@@ -202,7 +202,7 @@ func isPermanent(err error) bool {
 // run runs the stream until ctx is done, restarting it with backoff after errors.
 func (s *stream) run(ctx context.Context) {
 	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetGeneration())
-	log.Info("stream_begun", "targets", len(s.movement.GetTargets()))
+	log.Info("stream_started", "targets", len(s.movement.GetTargets()))
 	delay := minRetryDelay
 	for {
 		start := time.Now()
@@ -222,7 +222,7 @@ func (s *stream) run(ctx context.Context) {
 			delay = minRetryDelay
 		}
 		if s.status.setError(err) {
-			log.LogAttrs(ctx, slog.LevelWarn, "stream_stands_still", slog.Bool("never_heals", isPermanent(err)), obs.Err(err))
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", isPermanent(err)), obs.Err(err))
 		}
 		if isPermanent(err) {
 			delay = permanentErrorDelay

@@ -5110,7 +5110,7 @@ type Upgrade struct {
 	// newest is the newest release among the known components.
 	Newest     *string             `protobuf:"bytes,1,opt,name=newest" json:"newest,omitempty"`
 	Components []*UpgradeComponent `protobuf:"bytes,2,rep,name=components" json:"components,omitempty"`
-	// next lists the remaining upgrades in the order that docs/compatibility.md recommends. The first
+	// next lists the remaining upgrades in the order that docs/guides/upgrades.md recommends. The first
 	// can be done now.
 	Next []*UpgradeStep `protobuf:"bytes,3,rep,name=next" json:"next,omitempty"`
 	// incomplete_analyses lists the detection rules that work only partially, because agents do not report the

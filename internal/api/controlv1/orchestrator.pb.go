@@ -869,7 +869,7 @@ func (x *ShardFindings) GetFindings() []*ShardFinding {
 // ShardFinding is a problem that was detected or cannot be ruled out.
 type ShardFinding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is a stable identifier. docs/findings.md lists all codes.
+	// code is a stable identifier. docs/reference/findings.md lists all codes.
 	Code *string `protobuf:"bytes,1,opt,name=code" json:"code,omitempty"`
 	// tablet is absent if the finding applies to the whole shard.
 	Tablet      *string        `protobuf:"bytes,2,opt,name=tablet" json:"tablet,omitempty"`

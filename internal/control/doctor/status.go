@@ -39,9 +39,9 @@ func notApplicable(s *tabletv1.FullStatus, path string) bool {
 	replicates := replication == nil || replication.Configured == nil || replication.GetConfigured()
 	isPrimary := s.OwnType == nil || s.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY
 	switch path {
-	case "server.commit_blocked_for", "lease.term", "lease.left", "lease.reign_left":
+	case "server.commit_blocked_for", "lease.term", "lease.left", "lease.leadership_left":
 		return !isPrimary
-	case "lease.confirmations", "lease.promised_term", "lease.promised_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", "host.paused_until", "redo.oldest_at":
+	case "lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", "host.paused_until", "redo.oldest_at":
 		return true // unset on a healthy tablet
 	}
 	return !replicates && (strings.HasPrefix(path, "replication.") || strings.HasPrefix(path, "lag."))

@@ -337,8 +337,8 @@ func steadyWorkloads(t testing.TB, addr string) []struct {
 	}
 }
 
-// TestForwardAllocatesNothing checks that the fast path does not allocate in the steady state. The count covers the whole process, including the fake client and server, which do not allocate either.
-func TestForwardAllocatesNothing(t *testing.T) {
+// TestFootprintOfForwarding checks that the fast path does not allocate in the steady state. The count covers the whole process, including the fake client and server, which do not allocate either.
+func TestFootprintOfForwarding(t *testing.T) {
 	if raceEnabled {
 		t.Skip("sync.Pool drops items under the race detector")
 	}

@@ -207,14 +207,14 @@ func (*job) RoutingChange(context.Context, *run.Work, *reshardv1.Movement, []top
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	switch operation {
 	case run.FirstOperation:
-		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "make streams" })
+		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "create streams" })
 		return slices.Insert(steps, at, run.Step{
-			Step: workflow.Step{Name: "make result", Changes: "creates the empty result table and its triggers on the targets", Tries: 3},
+			Step: workflow.Step{Name: "create result", Changes: "creates the empty result table and its triggers on the targets", Tries: 3},
 			Do:   j.createResult, Undo: j.dropResult,
 		})
 	case run.CancelOperation:
 		return slices.Insert(steps, len(steps)-1, run.Step{
-			Step: workflow.Step{Name: "end result", Changes: "drops the result table on the targets, or the staging table if the result is kept"}, Do: j.cleanUpOnCancel,
+			Step: workflow.Step{Name: "drop result", Changes: "drops the result table on the targets, or the staging table if the result is kept"}, Do: j.cleanUpOnCancel,
 		})
 	}
 	return steps

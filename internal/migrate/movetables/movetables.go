@@ -95,7 +95,7 @@ func (j *job) Locks() []string {
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	switch operation {
 	case run.FirstOperation:
-		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "make tables" })
+		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "create tables" })
 		return slices.Insert(steps, at, run.Step{
 			Step: workflow.Step{Name: "route", Changes: "routes queries for these tables to the source, regardless of the keyspace they name", Tries: maxStepAttempts},
 			Do:   j.routeToSource, Undo: j.restoreRules,
@@ -110,7 +110,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 				return switchReads(ctx, w)
 			}
 		}
-		lift := run.Step{Step: workflow.Step{Name: "lift", Changes: "removes the write blocks and routing rules"}, Do: j.removeBlocksAndRules}
+		lift := run.Step{Step: workflow.Step{Name: "unblock writes", Changes: "removes the write blocks and routing rules"}, Do: j.removeBlocksAndRules}
 		if operation == migrate.Complete {
 			lift.NoReturn, lift.Done = "the old tables can accept writes again", j.blocksRemoved
 		}

@@ -71,7 +71,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		return steps
 	}
 	return append(append([]run.Step{{
-		Step: workflow.Step{Name: "look elsewhere", Changes: "nothing: checks that no transaction on another shard needs a commit decision from the old shards", ReadOnly: true, Tries: 3},
+		Step: workflow.Step{Name: "check transactions", Changes: "nothing: checks that no transaction on another shard needs a commit decision from the old shards", ReadOnly: true, Tries: 3},
 		Do:   j.checkNoDependentTransactions,
 	}}, steps...), run.Step{
 		Step: workflow.Step{Name: "remove shards", Changes: "stops the old shards' servers and removes the shards and their tablets from the topology"},

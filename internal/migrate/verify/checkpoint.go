@@ -21,7 +21,7 @@ const (
 	// FactRows counts row comparisons. A row counts each time it is compared.
 	FactRows = "rows"
 	// FactWrong counts the rows that differ or are misplaced. FactUnverified counts those that changed too fast to be compared.
-	FactWrong, FactUnverified = "wrong_rows", "restless_rows"
+	FactWrong, FactUnverified = "wrong_rows", "unverified_rows"
 	// FactSkipped counts the tablets and tables that could not be compared.
 	FactSkipped = "not_compared"
 

@@ -87,8 +87,8 @@ func chain(t testing.TB) (f *forwarder, roundTrip func() error) {
 	}
 }
 
-// TestForwardingAllocatesNothing checks that the hot path does not allocate.
-func TestForwardingAllocatesNothing(t *testing.T) {
+// TestFootprintOfForwarding checks that the hot path does not allocate.
+func TestFootprintOfForwarding(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates, and drops pooled memory at random")
 	}

@@ -45,8 +45,8 @@ type failing struct{ err error }
 
 func (f failing) Read([]byte) (int, error) { return 0, f.err }
 
-// TestIdleConnectionsAreSmall checks that an idle session uses very little memory, because a gateway has thousands of them.
-func TestIdleConnectionsAreSmall(t *testing.T) {
+// TestFootprintOfIdleConnections checks that an idle session uses very little memory, because a gateway has thousands of them.
+func TestFootprintOfIdleConnections(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector keeps memory of its own")
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 )
 
-var rewrite = flag.Bool("rewrite", false, "regenerate docs/findings.md from the rules")
+var rewrite = flag.Bool("rewrite", false, "regenerate docs/reference/findings.md from the rules")
 
 const head = `# Findings
 
@@ -35,7 +35,7 @@ Unqualified fact names refer to the shard or to the affected tablet. This file i
 ` + "`internal/orch/analysis` (`go test ./internal/orch/analysis -rewrite`)" + `.
 `
 
-// document returns the expected contents of docs/findings.md.
+// document returns the expected contents of docs/reference/findings.md.
 func document() string {
 	var b strings.Builder
 	b.WriteString(head)
@@ -65,7 +65,7 @@ func document() string {
 }
 
 func TestDocument(t *testing.T) {
-	const path = "../../../docs/findings.md"
+	const path = "../../../docs/reference/findings.md"
 	want := document()
 	if *rewrite {
 		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {

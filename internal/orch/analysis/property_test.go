@@ -3,7 +3,6 @@ package analysis_test
 import (
 	"flag"
 	"fmt"
-	"os"
 	"reflect"
 	"runtime"
 	"runtime/debug"
@@ -18,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"pgregory.net/rapid"
@@ -32,9 +32,9 @@ const gcPercent = 800
 // factInterface is the interface that every fact implements.
 var factInterface = reflect.TypeFor[interface{ IsKnown() bool }]()
 
-// checks returns the number of snapshots to generate. It yields 20,000 variants, or a million with PELORUS_LONG.
+// checks returns the number of snapshots to generate. It yields 20,000 variants, or a million with PELORUS_TIER=long.
 func checks() int {
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		return 1_000_000 / variantsPerSnapshot
 	}
 	return 20_000 / variantsPerSnapshot

@@ -26,7 +26,7 @@ const (
 	TwoPrimaries            Code = "two_primaries"
 	ReplicaWritable         Code = "replica_writable"
 	PrimaryDiskFull         Code = "primary_disk_full"
-	PrimaryCutFromTopology  Code = "primary_cut_from_topology"
+	PrimaryCutFromTopology  Code = "primary_partitioned_from_topology"
 	PrimaryAgentDead        Code = "primary_agent_dead"
 	PrimaryUnreachable      Code = "primary_unreachable"
 	PrimaryUnresponsive     Code = "primary_unresponsive"
@@ -42,13 +42,13 @@ const (
 	TypeMismatch            Code = "type_mismatch"
 	ErrantTransactions      Code = "errant_transactions"
 	ReplicaDiverged         Code = "replica_diverged"
-	ReplicaNeedsCopy        Code = "replica_needs_copy"
+	ReplicaNeedsCopy        Code = "replica_needs_clone"
 	ReplicationNotSet       Code = "replication_not_configured"
 	ReplicaWrongSource      Code = "replica_wrong_source"
 	ReplicaStopped          Code = "replica_stopped"
-	ReplicaFailingForNow    Code = "replica_failing_for_now"
+	ReplicaFailingForNow    Code = "replica_transient_error"
 	ReplicaFailing          Code = "replica_failing"
-	ReplicaTurnedAway       Code = "replica_turned_away"
+	ReplicaTurnedAway       Code = "replica_connection_denied"
 	ReplicaNotConnected     Code = "replica_not_connected"
 	ReplicaSemiSyncOff      Code = "replica_semi_sync_off"
 	ReplicaSemiSyncOn       Code = "replica_semi_sync_on"
@@ -58,7 +58,7 @@ const (
 	ObserversDisagree       Code = "observers_disagree"
 	DiskLow                 Code = "disk_low"
 	UnsupportedVersion      Code = "unsupported_version"
-	VersionCannotFollow     Code = "version_cannot_follow"
+	VersionCannotFollow     Code = "replica_version_too_old"
 	AgentVersionUnsupported Code = "agent_version_unsupported"
 	ClockSkew               Code = "clock_skew"
 	LeaseAnomaly            Code = "lease_anomaly"
@@ -337,7 +337,7 @@ func misconfiguredPrimaryRules() []rule {
 		{
 			code: PrimaryIncomplete, description: "the primary remains fenced because a restart lost relay log transactions that it had received but not applied",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				required := use(s, p.Alias, "replication.owed", p.Status.Replication.RequiredPosition)
+				required := use(s, p.Alias, "replication.required_position", p.Status.Replication.RequiredPosition)
 				return fact.And(s.hasPrimary(), s.responding(p), s.fenced(p), fact.Is(required, func(position string) bool { return position != "" }))
 			},
 			action: EmergencyReparent, after: longGracePeriod,
@@ -420,7 +420,7 @@ func (s *analyzer) acksLost(p *evidence.Tablet) fact.Truth {
 			fact.Equal(use(s, t.Alias, "replication.received", t.Status.Replication.Received), use(s, p.Alias, "server.binlog_pos", sv.BinlogPos)))
 	}
 	return fact.And(s.hasPrimary(), fact.EqualTo(use(s, p.Alias, "server.flavor", sv.Flavor), "mariadb"),
-		fact.Holds(use(s, p.Alias, "semi_sync.awaited", p.Status.SemiSync.Awaited)),
+		fact.Holds(use(s, p.Alias, "semi_sync.waiting_for_ack", p.Status.SemiSync.Awaited)),
 		fact.Above(use(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor), blockedCommitThreshold), s.some(hasAll))
 }
 

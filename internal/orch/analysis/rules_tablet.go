@@ -14,7 +14,7 @@ const (
 	canReplicateText = "the primary has started the shard's current term and the tablet has no errant transactions"
 	primaryReadyText = "the primary responds and has started the shard's current term"
 	// failoverWarning describes a case in which recovery.PlanEmergency refuses to choose a new primary.
-	failoverWarning = ". If this tablet is a semi-sync replica and the primary fails in the meantime, the failover must be forced; see docs/reparents.md"
+	failoverWarning = ". If this tablet is a semi-sync replica and the primary fails in the meantime, the failover must be forced; see docs/guides/reparents.md"
 )
 
 // gtidRules returns the rules for replicas that have errant transactions, have diverged, or need purged transactions.

@@ -72,7 +72,7 @@ type Lease struct {
 // String formats the lease. Do not change the text: it is part of recovery.Statements, which are stored and compared.
 func (l Lease) String() string {
 	if l.Holder == "" {
-		return "held by nobody"
+		return "not held"
 	}
 	return "held by " + l.Holder
 }

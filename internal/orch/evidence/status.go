@@ -242,7 +242,7 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		Phase: enum(r, "clone.phase", clone.Phase), StartedAt: timestamp(r, "clone.started_at", clone.StartedAt),
 		Bytes: field(r, "clone.bytes", clone.Bytes), Total: field(r, "clone.total_bytes", clone.TotalBytes),
 	}
-	s.ErrantFiles, s.NewestErrantFile = field(r, "extra.files", orEmpty(m.Errant).Files), field(r, "extra.newest", orEmpty(m.Errant).Newest)
+	s.ErrantFiles, s.NewestErrantFile = field(r, "errant.files", orEmpty(m.Errant).Files), field(r, "errant.newest", orEmpty(m.Errant).Newest)
 	for _, p := range m.GetPeers().GetList() {
 		s.Peers = append(s.Peers, Peer{
 			Alias: field(r, "peers", p.Alias), Agent: enum(r, "peers", p.Agent), Server: enum(r, "peers", p.Server),
@@ -284,16 +284,16 @@ func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 		Heartbeats: field(r, "replication.heartbeats", m.Heartbeats), LastHeartbeatAt: timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
 		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod), SilentFor: duration(r, "replication.silent_for", m.SilentFor),
 		Held: field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
-		RequiredPosition: field(r, "replication.owed", m.RequiredPosition), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
-		Emptied: field(r, "replication.emptied", m.DataLost),
+		RequiredPosition: field(r, "replication.required_position", m.RequiredPosition), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
+		Emptied: field(r, "replication.data_lost", m.DataLost),
 	}
 }
 
 func readLease(r *reader, m *tabletv1.LeaseStatus) AgentLease {
 	l := AgentLease{
 		TopologyReachable: field(r, "lease.topology_reachable", m.TopologyReachable), Held: field(r, "lease.held", m.Held),
-		Term: field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left), LeadershipLeft: duration(r, "lease.reign_left", m.LeadershipLeft),
-		GrantedTerm: field(r, "lease.promised_term", m.GrantedTerm), GrantLeft: duration(r, "lease.promised_left", m.GrantedLeft),
+		Term: field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left), LeadershipLeft: duration(r, "lease.leadership_left", m.LeadershipLeft),
+		GrantedTerm: field(r, "lease.granted_term", m.GrantedTerm), GrantLeft: duration(r, "lease.granted_left", m.GrantedLeft),
 		RevokedTerm: field(r, "lease.revoked_term", m.RevokedTerm), LapsedAt: timestamp(r, "lease.lapsed_at", m.LapsedAt),
 		LapseReason: field(r, "lease.lapse_reason", m.LapseReason),
 	}
@@ -311,7 +311,7 @@ func readSemiSync(r *reader, m *tabletv1.SemiSyncStatus) SemiSync {
 		ReplicaEnabled: field(r, "semi_sync.replica_enabled", m.ReplicaEnabled), ReplicaActive: field(r, "semi_sync.replica_active", m.ReplicaActive),
 		Clients: field(r, "semi_sync.clients", m.Clients), WaitPoint: field(r, "semi_sync.wait_point", m.WaitPoint),
 		TimeoutMS: field(r, "semi_sync.timeout_ms", m.TimeoutMs), NoTx: field(r, "semi_sync.no_tx", m.NoTx), YesTx: field(r, "semi_sync.yes_tx", m.YesTx),
-		Awaited:       field(r, "semi_sync.awaited", m.WaitingForAck),
+		Awaited:       field(r, "semi_sync.waiting_for_ack", m.WaitingForAck),
 		WaitNoReplica: field(r, "semi_sync.wait_no_replica", m.WaitNoReplica), AckCount: field(r, "semi_sync.ack_count", m.AckCount),
 	}
 }

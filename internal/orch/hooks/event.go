@@ -31,13 +31,13 @@ type Event struct {
 	Term uint64 `json:"term,omitempty"`
 	// Tablet is the affected tablet. It is empty if the event concerns the whole shard.
 	Tablet string `json:"tablet,omitempty"`
-	// Finding is a code from docs/findings.md. Description explains it, and Status and Reason give the result of the analysis. They are empty if an operator requested the recovery.
+	// Finding is a code from docs/reference/findings.md. Description explains it, and Status and Reason give the result of the analysis. They are empty if an operator requested the recovery.
 	Finding     string `json:"finding,omitempty"`
 	Description string `json:"says,omitempty"`
 	Status      string `json:"verdict,omitempty"`
 	Reason      string `json:"why,omitempty"`
 	// Action is the recovery action, which is also the workflow kind. For a Detected event, WillRun is true if the recovery starts now.
-	Action  string `json:"cure,omitempty"`
+	Action  string `json:"action,omitempty"`
 	WillRun *bool  `json:"will,omitempty"`
 	// Workflow is the ID accepted by `pelorus recovery show`. State and Error describe the outcome.
 	Workflow string `json:"workflow,omitempty"`

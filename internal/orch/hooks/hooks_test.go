@@ -139,7 +139,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	}
 	for _, want := range []string{
 		"PELORUS_HOOK=page\n", "PELORUS_MOMENT=failed\n", "PELORUS_NODE=control-1\n", "PELORUS_KEYSPACE=shop\n", "PELORUS_SHARD=-80\n", "PELORUS_TABLET=zone1-101\n",
-		"PELORUS_FINDING=primary_server_dead\n", "PELORUS_CURE=emergency_reparent\n", "PELORUS_WORKFLOW=shop.emergency-reparent-1\n", "PELORUS_STATE=failed\n",
+		"PELORUS_FINDING=primary_server_dead\n", "PELORUS_ACTION=emergency_reparent\n", "PELORUS_WORKFLOW=shop.emergency-reparent-1\n", "PELORUS_STATE=failed\n",
 		"PELORUS_ERROR=no replica can be reached\n", "PELORUS_TERM=7\n", "\n/\n", "\n--to dba on call\n",
 	} {
 		if !strings.Contains(string(env), want) {

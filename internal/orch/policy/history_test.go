@@ -112,7 +112,7 @@ func TestHistory(t *testing.T) {
 func TestTimeoutWithoutStepErrorIsNotFailure(t *testing.T) {
 	for text, want := range map[string]recovery.Outcome{"": recovery.Cancelled, "no response": recovery.Failed} {
 		w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
-		w.Operation = &workflowv1.Operation{Steps: []*workflowv1.Step{{Name: proto.String("survey")}, {Name: proto.String("revoke")}}}
+		w.Operation = &workflowv1.Operation{Steps: []*workflowv1.Step{{Name: proto.String("precheck")}, {Name: proto.String("revoke")}}}
 		if text != "" {
 			w.Operation.Steps[1].LastError = &text
 		}

@@ -264,7 +264,7 @@ func checkFailures(f analysis.Finding, since time.Time, w *evidence.Snapshot, pa
 		newEvidence := slices.ContainsFunc(now, func(s string) bool { return !slices.Contains(p.Evidence, s) })
 		replicaReturned := slices.ContainsFunc(p.Unresponsive, func(alias string) bool { return slices.Contains(now, fmt.Sprintf(respondsStatement, alias)) })
 		if !newEvidence && !(replicaReturned && mayRetry) {
-			return Decision{Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new evidence; an operator must allow another attempt with \"pelorus recovery allow %s/%s\"", formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure}, true
+			return Decision{Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new evidence; an operator must allow another attempt with \"pelorus recovery acknowledge %s/%s\"", formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure}, true
 		}
 	}
 	return Decision{}, false
@@ -352,9 +352,9 @@ func Statements(w *evidence.Snapshot) []string {
 		add(fact.Holds(t.Status.Server.Responding), respondsStatement, t.Alias)
 		add(fact.Holds(t.Status.Server.Running).Not(), "the server of %s does not run", t.Alias)
 		add(t.LostSource(), "%s has lost its source", t.Alias)
-		add(t.Receiving(), "%s gets something from its source", t.Alias)
-		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }), "the agent of %s is heard", t.Alias)
-		add(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Reachability == evidence.Refused }), "nobody listens at the server of %s", t.Alias)
+		add(t.Receiving(), "%s receives from its source", t.Alias)
+		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }), "the agent of %s is reachable", t.Alias)
+		add(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Reachability == evidence.Refused }), "the server of %s refuses connections", t.Alias)
 	}
 	slices.Sort(out)
 	return out

@@ -23,7 +23,7 @@ func (c *selection) checkPromotionPosition(best string, force bool) error {
 			return nil
 		}
 		if required.Flavor() == gtid.MariaDB {
-			advice += " (a former primary saves the transactions that crash recovery truncates; see \"pelorus tablet extra\")"
+			advice += " (a former primary saves the transactions that crash recovery truncates; see \"pelorus tablet errant\")"
 		}
 	}
 	problem := fmt.Sprintf("%s lacks transactions that %s received before it was elected and that may have been acknowledged: has %s, needs %s", best, old, cmp.Or(c.all[best].String(), "nothing"), required)

@@ -95,7 +95,7 @@ func (k kind) steps() []run.Step {
 			Timeout: shortTimeout, Do: k.do(check),
 		},
 		{
-			Step:    workflow.Step{Name: "save extra transactions", Changes: "errant transactions are saved to a file on the tablet's host", Tries: maxAttempts},
+			Step:    workflow.Step{Name: "save errant transactions", Changes: "errant transactions are saved to a file on the tablet's host", Tries: maxAttempts},
 			Timeout: saveTimeout, Do: k.do(save), Undo: k.do(keepFile),
 		},
 		{

@@ -215,7 +215,7 @@ func TestOutcomes(t *testing.T) {
 			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
 				t.Errorf("final type = %s", typ)
 			}
-			if path, _ := workflow.Facts(w.GetFacts()).Text("extra_file"); (path == "/file") != tt.saved {
+			if path, _ := workflow.Facts(w.GetFacts()).Text("errant_file"); (path == "/file") != tt.saved {
 				t.Errorf("file in the journal = %q", path)
 			}
 		})
@@ -244,7 +244,7 @@ func TestLastAckerStaysInService(t *testing.T) {
 			must(t, err)
 			var once atomic.Bool
 			w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-				if p.At == run.AfterDo && p.Step == "save extra transactions" && once.CompareAndSwap(false, true) {
+				if p.At == run.AfterDo && p.Step == "save errant transactions" && once.CompareAndSwap(false, true) {
 					s.restore(t, b)
 				}
 				return nil
@@ -356,7 +356,7 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 	}{
 		"binlogs purged on the primary": {func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236), proto.String("the source purged required binary logs")
-		}, "replica_needs_copy"},
+		}, "replica_needs_clone"},
 		"primary unreachable from the replica": {func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String("no route")
 		}, ""},
@@ -393,7 +393,7 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 
 // TestPrimaryChanges checks that a clone survives a reparent, both before and after it is installed.
 func TestPrimaryChanges(t *testing.T) {
-	for _, step := range []string{"save extra transactions", "copy", "install the copy", "wait until it replicates"} {
+	for _, step := range []string{"save errant transactions", "copy", "install the copy", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, late), func(t *testing.T) {
 				s := newFixture(t)

@@ -32,9 +32,9 @@ const (
 	factType  = "type_before"
 	factDonor = "donor"
 	// factFile, factErrant and factRows describe the saved transactions: the file path, the GTIDs, and the row counts per table.
-	factFile   = "extra_file"
-	factErrant = "extra_transactions"
-	factRows   = "extra_rows"
+	factFile   = "errant_file"
+	factErrant = "errant_transactions"
+	factRows   = "errant_rows"
 )
 
 // attempt is one execution of a step.

@@ -36,7 +36,7 @@ const (
 	factTablet = "tablet"
 	factType   = "type_before"
 	// factRemotelyFenced is set if the server was made read-only by something other than its own agent.
-	factRemotelyFenced = "closed_from_outside"
+	factRemotelyFenced = "fenced_remotely"
 )
 
 // errHeld prevents a repair from restarting a receiver that a reparent has, or may have, stopped.

@@ -24,7 +24,7 @@ import (
 func (j *job) emergencySteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: checks the request against the topology records", ReadOnly: true},
+			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks the request against the topology records", ReadOnly: true},
 			Do:   j.checkEmergency,
 		},
 		{

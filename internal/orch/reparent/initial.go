@@ -24,7 +24,7 @@ const setupTimeout = 5 * time.Second
 func (j *job) initialSteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: checks preconditions and selects the first primary", ReadOnly: true},
+			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks preconditions and selects the first primary", ReadOnly: true},
 			Do:   j.chooseInitial,
 		},
 		j.swapStep(func(context.Context, *run.Work) error { return nil }),

@@ -45,7 +45,7 @@ func (j *job) plannedSteps() []run.Step {
 	swap.Write = j.swapChange
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "survey", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true},
+			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true},
 			Do:   j.choosePlanned,
 		},
 		{
@@ -53,7 +53,7 @@ func (j *job) plannedSteps() []run.Step {
 			Do:   j.catchUpBeforeDemote,
 		},
 		{
-			Step: workflow.Step{Name: "draw near", Changes: "one replica is attached to the candidate in advance, so that it can acknowledge the new primary's first commit", Urgent: true},
+			Step: workflow.Step{Name: "attach replica", Changes: "one replica is attached to the candidate in advance, so that it can acknowledge the new primary's first commit", Urgent: true},
 			Do:   j.preattach, Undo: j.undoPreattach,
 		},
 		{

@@ -81,7 +81,7 @@ func TestPlanned(t *testing.T) {
 	w, err := f.perform(reparent.Planned, nil)
 	must(t, err)
 	f.wantPrimary(b, 4) // the same cell
-	want := []string{"catch up " + b, "draw near " + c, "demote " + a, "demote " + b, "swap record shop/0"}
+	want := []string{"catch up " + b, "attach replica " + c, "demote " + a, "demote " + b, "swap record shop/0"}
 	if did := steps(w); len(did) < len(want) || !slices.Equal(did[:len(want)], want) {
 		t.Errorf("steps = %q", did)
 	}
@@ -324,7 +324,7 @@ func TestPreattachRollback(t *testing.T) {
 	if err == nil {
 		t.Fatal("want an error")
 	}
-	if did := steps(w); !slices.Contains(did, "draw near "+b) {
+	if did := steps(w); !slices.Contains(did, "attach replica "+b) {
 		t.Errorf("no replica was preattached: %q", did)
 	}
 	f.wantPrimary(a, 1)

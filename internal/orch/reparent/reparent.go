@@ -184,7 +184,7 @@ const (
 	// factLease is the revision of the old lease that the record swap requires. It is absent if the swap does not depend on the lease.
 	factLease = "lease_revision"
 	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no idle sessions are known.
-	factIdleSessions = "hand_over"
+	factIdleSessions = "switchover"
 	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is absent otherwise.
 	factFencedAt = "closed_at"
 )

@@ -113,7 +113,7 @@ func (r *revocation) dryRun(ctx context.Context) error {
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
 		r.ev.Stopped[alias] = recovery.ReportedPosition{Received: rep.Received, Applied: rep.Applied}
-		if _, unsure := t.Status.GetUnknowns()["replication.owed"]; unsure || rep.GetRequiredPosition() != "" {
+		if _, unsure := t.Status.GetUnknowns()["replication.required_position"]; unsure || rep.GetRequiredPosition() != "" {
 			r.ev.Stopped[alias] = recovery.ReportedPosition{Applied: rep.Applied, Required: rep.RequiredPosition, Incomplete: true}
 		}
 	}

@@ -3,11 +3,11 @@ package reparent_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 )
@@ -15,7 +15,7 @@ import (
 // TestSweep crashes the control node at the failpoints of each kind of reparent, including during rollback. The shard must end up fully reparented or unchanged. The short run tests every third failpoint, and the long run all of them.
 func TestSweep(t *testing.T) {
 	every := 3
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		every = 1
 	}
 	for _, tt := range []struct {

@@ -151,9 +151,9 @@ func TestShardedOrNot(t *testing.T) {
 	}
 }
 
-// TestDocumentation checks that the examples in docs/vschema.md are valid and that it lists every vindex type.
+// TestDocumentation checks that the examples in docs/reference/vschema.md are valid and that it lists every vindex type.
 func TestDocumentation(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/vschema.md")
+	text, err := os.ReadFile("../../../docs/reference/vschema.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,7 +27,7 @@ const (
 	eventStep   obs.EventName = "workflow_step"
 	eventEnded  obs.EventName = "workflow_operation_ended"
 	eventPaused obs.EventName = "workflow_paused"
-	eventWaits  obs.EventName = "workflow_waits_for_a_person"
+	eventWaits  obs.EventName = "workflow_needs_operator"
 )
 
 // doneCheckTimeout limits the check of whether a failed irreversible step took effect.

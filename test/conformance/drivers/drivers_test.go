@@ -123,7 +123,7 @@ func try(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ..
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	host, port := address(c)
-	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FAMILY="+c.Flavor, "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FLAVOR="+c.Flavor, "PYTHONDONTWRITEBYTECODE=1")
 	cmd.Stdin = strings.NewReader(string(stdin))
 	var o, e strings.Builder
 	cmd.Stdout, cmd.Stderr = &o, &e

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -21,7 +22,7 @@ const (
 	clients          = 4
 )
 
-// TestTransfersUnderRandomFaults transfers money between shards through several gateways while servers restart, connections are killed and coordinators are unreachable. All faults derive from one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_LONG to run longer.
+// TestTransfersUnderRandomFaults transfers money between shards through several gateways while servers restart, connections are killed and coordinators are unreachable. All faults derive from one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_TIER=long to run longer.
 func TestTransfersUnderRandomFaults(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
@@ -47,7 +48,7 @@ type clientResult struct {
 
 func (fx *fixture) runBank(seed uint64) {
 	limit := bankDuration
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		limit = longBankDuration
 	}
 	ctx, cancel := context.WithTimeout(fx.t.Context(), limit)

@@ -134,7 +134,7 @@ type crashJob struct {
 	Step         string
 }
 
-const crashJobEnv = "PELORUS_TEST_ERRAND"
+const crashJobEnv = "PELORUS_TEST_CRASH_JOB"
 
 func TestMain(m *testing.M) {
 	if text := os.Getenv(crashJobEnv); text != "" {

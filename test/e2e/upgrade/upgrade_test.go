@@ -2,18 +2,18 @@ package upgrade
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/release"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-func long() bool { return os.Getenv("PELORUS_LONG") != "" }
+func long() bool { return testenv.AtLeast(testenv.Long) }
 
 // observeDuration returns how long a mix is observed after its last restart. A repair starts once its finding has persisted for 3 s, or 10 s for some findings.
 func observeDuration() time.Duration {

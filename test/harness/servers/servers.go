@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // Server flavors.
@@ -66,6 +67,7 @@ func ForEach(t *testing.T, f func(t *testing.T, s *Server)) {
 // Binary returns the path of a flavor's server binary. It fails the test if none is installed.
 func Binary(t testing.TB, flavor string) string {
 	t.Helper()
+	testenv.Require(t, testenv.Gate)
 	path := mysqld.Locate(flavor)
 	if path == "" {
 		t.Fatalf("no %s server is installed: run `make setup`, or set PELORUS_MYSQLD or PELORUS_MARIADBD", flavor)

@@ -245,7 +245,7 @@ func (k *Keeper) fenceLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case a := <-k.fences:
-			k.cfg.Log.Error("reign_lapsed", "term", a.Term, "reason", a.Reason)
+			k.cfg.Log.Error("lease_lapsed", "term", a.Term, "reason", a.Reason)
 			k.cfg.Fence(ctx, a.Term, a.Reason)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -57,7 +58,7 @@ func TestMissingStatusFieldsTriggerNoRecovery(t *testing.T) {
 // hiddenFieldSets returns the sets of fields for agents to omit, one set per restart.
 func hiddenFieldSets(t *testing.T, seed uint64) [][]presence.Path {
 	paths := presence.Paths(&tabletv1.FullStatus{})
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		return slices.Collect(slices.Chunk(paths, 1))
 	}
 	t.Logf("PELORUS_SEED=%d", seed)

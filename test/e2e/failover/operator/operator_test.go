@@ -14,13 +14,14 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // flavors returns the flavors to test. The behavior barely depends on the flavor, so short runs use only one.
 func flavors() []string {
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		return servers.Flavors()
 	}
 	return []string{servers.MariaDB}
@@ -163,7 +164,7 @@ func checkHealthyOutput(o *operator) {
 	if len(shards) != 1 {
 		o.t.Fatalf("shards %v", shards)
 	}
-	if s := shards[0].(map[string]any); s["looked_at"] == nil || s["running"] != "" || s["elsewhere"] != nil {
+	if s := shards[0].(map[string]any); s["analyzed_at"] == nil || s["running"] != "" || s["elsewhere"] != nil {
 		o.t.Errorf("the shard: %v", s)
 	}
 	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
@@ -205,8 +206,8 @@ func checkPolicySurvivesRestart(o *operator) {
 	}
 	o.waitOutput("top --once", "observe mode: commerce (by ann)", "freeze: "+o.shard)
 	o.Pelorus("maintenance", "end", id)
-	_, _ = o.Try("recovery", "allow", o.shard) // on a busy machine a repair may have failed during startup
-	for _, refused := range []string{"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none", "recovery allow " + o.shard,
+	_, _ = o.Try("recovery", "acknowledge", o.shard) // on a busy machine a repair may have failed during startup
+	for _, refused := range []string{"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none", "recovery acknowledge " + o.shard,
 		"maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-"} {
 		if out, err := o.Try(strings.Fields(refused)...); err == nil {
 			o.t.Errorf("%s: %s", refused, out)
@@ -240,7 +241,7 @@ func checkObserveMode(o *operator) {
 // checkRecoveryAfterObserveMode leaves observe mode and checks that the recovery runs.
 func checkRecoveryAfterObserveMode(o *operator) {
 	o.Pelorus("orchestrator", "mode", "inherit", "commerce")
-	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --cure emergency_reparent", "primary_server_dead", "done")
+	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --action emergency_reparent", "primary_server_dead", "done")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
 	o.waitOutput("recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
 	list, _ := o.runJSON("recovery", "list", "--run")["recoveries"].([]any)
@@ -249,7 +250,7 @@ func checkRecoveryAfterObserveMode(o *operator) {
 	}
 	for _, moment := range []string{"before", "after"} {
 		o.WaitFor("the hook for moment "+moment, func() error {
-			if got := o.hookEvents(moment); !slices.ContainsFunc(got, func(e map[string]any) bool { return e["workflow"] == id && e["cure"] == "emergency_reparent" }) {
+			if got := o.hookEvents(moment); !slices.ContainsFunc(got, func(e map[string]any) bool { return e["workflow"] == id && e["action"] == "emergency_reparent" }) {
 				return fmt.Errorf("hook payloads: %v", got)
 			}
 			return nil
@@ -257,9 +258,9 @@ func checkRecoveryAfterObserveMode(o *operator) {
 	}
 }
 
-// checkMetricsDocumented checks that docs/observability.md lists the metrics and events of all roles.
+// checkMetricsDocumented checks that docs/reference/observability.md lists the metrics and events of all roles.
 func checkMetricsDocumented(o *operator) {
-	doc, err := os.ReadFile("../../../../docs/observability.md")
+	doc, err := os.ReadFile("../../../../docs/reference/observability.md")
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -294,7 +295,7 @@ func checkMetricsDocumented(o *operator) {
 	}
 	for metric := range seen {
 		if !strings.Contains(string(doc), "`"+metric+"`") {
-			o.t.Errorf("docs/observability.md does not have %s", metric)
+			o.t.Errorf("docs/reference/observability.md does not have %s", metric)
 		}
 	}
 	for _, p := range o.Processes() {
@@ -314,7 +315,7 @@ func checkMetricsDocumented(o *operator) {
 		}
 		for e := range events {
 			if !strings.Contains(string(doc), "`"+e+"`") {
-				o.t.Errorf("docs/observability.md does not have the event %s", e)
+				o.t.Errorf("docs/reference/observability.md does not have the event %s", e)
 			}
 		}
 	}

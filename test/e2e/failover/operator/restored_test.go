@@ -68,7 +68,7 @@ func checkTopologyRestore(o *operator) {
 		write()
 		return err
 	})
-	o.waitOutput("recovery list "+o.shard+" --run --cure restore_record", "restore_record", "done")
+	o.waitOutput("recovery list "+o.shard+" --run --action restore_record", "restore_record", "done")
 	o.Pelorus("reparent", "planned", o.shard)
 	write()
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
@@ -55,8 +56,8 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 
 // withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No acknowledged write may be lost.
 func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
-	if os.Getenv("PELORUS_LONG") == "" {
-		t.Skip("needs loop devices and a minute per flavor; set PELORUS_LONG=1 to run")
+	if !testenv.AtLeast(testenv.Long) {
+		t.Skip("needs loop devices and a minute per flavor; set PELORUS_TIER=long to run")
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {

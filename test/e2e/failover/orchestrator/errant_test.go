@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
@@ -20,8 +20,8 @@ import (
 
 // errantTransaction writes a row on a replica that was never primary. The row must be saved to a file and the replica recloned, although its server is killed during the clone.
 func errantTransaction(fx *fixture) {
-	if fx.Flavor == servers.MySQL && os.Getenv("PELORUS_LONG") == "" {
-		fx.t.Skip("cloning a MySQL server is slow; set PELORUS_LONG=1 to run")
+	if fx.Flavor == servers.MySQL && !testenv.AtLeast(testenv.Long) {
+		fx.t.Skip("cloning a MySQL server is slow; set PELORUS_TIER=long to run")
 	}
 	fx.waitHealthy()
 	if _, err := fx.db.ExecContext(fx.t.Context(), "CREATE TABLE stray (id INT PRIMARY KEY)"); err != nil {
@@ -60,7 +60,7 @@ func errantTransaction(fx *fixture) {
 		fx.t.Errorf("the copy was ready %s before the server was killed", killed.Sub(installed))
 	}
 	fx.waitHealthy()
-	if list := fx.Pelorus("tablet", "extra", alias); !strings.Contains(list, "shop.stray +1 ~0 -0") {
+	if list := fx.Pelorus("tablet", "errant", alias); !strings.Contains(list, "shop.stray +1 ~0 -0") {
 		fx.t.Errorf("the row was not saved: %s", list)
 	}
 	var rows int

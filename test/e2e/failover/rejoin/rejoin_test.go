@@ -180,11 +180,11 @@ func rejoinAfterErrantWrite(fx *fixture, flavor string) {
 			Tables []struct{ Name, Inserted string }
 		}
 	}
-	out := fx.Pelorus("tablet", "extra", diverged, "--json")
+	out := fx.Pelorus("tablet", "errant", diverged, "--json")
 	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list.Files) != 1 || !strings.Contains(out, `"k.t"`) {
 		fx.t.Fatalf("saved: %s (%v); the workflows were %v", out, err, fx.workflows(kind))
 	}
-	text := fx.Pelorus("tablet", "extra", diverged, list.Files[0].Name)
+	text := fx.Pelorus("tablet", "errant", diverged, list.Files[0].Name)
 	if strings.Count(text, "### INSERT INTO `k`.`t`") != 1 || !strings.Contains(text, "@2='mine'") {
 		fx.t.Errorf("the file does not contain exactly the errant row:\n%s", text)
 	}

@@ -63,7 +63,7 @@ func (m *mirror) check(ok func() bool) error {
 	return nil
 }
 
-// start resumes after the last cursor. The feed may fail once, if the primary dies while a large transaction is being streamed (see docs/changes.md).
+// start resumes after the last cursor. The feed may fail once, if the primary dies while a large transaction is being streamed (see docs/guides/change-feed.md).
 func (m *mirror) start() {
 	ctx, cancel := context.WithCancel(m.fx.t.Context())
 	ended := make(chan struct{})

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -27,7 +28,7 @@ func TestChaos(t *testing.T) {
 	}
 	t.Logf("PELORUS_SEED=%d", seed)
 	flavors, rounds := servers.Flavors(), 40
-	if os.Getenv("PELORUS_LONG") == "" {
+	if !testenv.AtLeast(testenv.Long) {
 		flavors, rounds = flavors[seed%uint64(len(flavors)):][:1], 3
 	}
 	for _, flavor := range flavors {

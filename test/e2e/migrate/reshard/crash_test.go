@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -60,7 +61,7 @@ type crashFixture struct {
 //
 // Clients may notice only the death of their own server. A cancel must leave no orphans, and all rows must be correct at the end. Short runs pick one flavor, and one boundary and victim per operation, at random.
 func TestCrashAtStepBoundaries(t *testing.T) {
-	long, flavors := os.Getenv("PELORUS_LONG") != "", servers.Flavors()
+	long, flavors := testenv.AtLeast(testenv.Long), servers.Flavors()
 	if !long {
 		flavors = flavors[rand.IntN(len(flavors)):][:1]
 	}
@@ -272,7 +273,7 @@ func (s *crashFixture) checkCompleted() {
 func (s *crashFixture) checkNoOrphans() {
 	s.t.Helper()
 	for _, shard := range []string{sourceShard, lowShard, highShard} {
-		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM _pelorus.doubt) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop')"
+		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM _pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop')"
 		if n := s.queryTablet(s.primary("shop/"+shard), orphanQuery); n != "0" {
 			s.t.Fatalf("%s still has %s streams, conflict keys and write block triggers", shard, n)
 		}

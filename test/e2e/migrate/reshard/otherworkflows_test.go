@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
 	"github.com/pelorusdb/pelorus/internal/migrate/verify"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -38,7 +38,7 @@ const otherWorkflowsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "
 // TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. Short runs pick one flavor at random.
 func TestSweepOtherWorkflows(t *testing.T) {
 	flavors := servers.Flavors()
-	if os.Getenv("PELORUS_LONG") == "" {
+	if !testenv.AtLeast(testenv.Long) {
 		flavors = flavors[time.Now().UnixNano()%int64(len(flavors)):][:1]
 	}
 	for _, flavor := range flavors {

@@ -3,12 +3,12 @@ package reshard
 
 import (
 	"database/sql"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
@@ -125,7 +125,7 @@ func TestSplitAndMerge(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			rows, args := seedRows, []string{"--replicas=1"}
-			if os.Getenv("PELORUS_LONG") != "" {
+			if testenv.AtLeast(testenv.Long) {
 				rows, args = 2_000_000, []string{"--replicas=0"}
 			}
 			fx := start(t, flavor, rows, args...)

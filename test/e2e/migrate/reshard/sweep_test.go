@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -494,7 +495,7 @@ func (w *workflowEnv) disturbances() []workflowtest.Disturbance {
 // TestSweep injects control node crashes, step failures and cancellations into each operation and its rollback. Each operation must take effect completely or not at all, including on the servers, and must be repeatable afterward. Short runs sample the failpoints, and long runs try all of them.
 func TestSweep(t *testing.T) {
 	operations := []string{"create", "cancel", "switch", "reverse", "complete"}
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		operations = append(operations, "keep", "rename")
 	}
 	sweep(t, "shop", operations...)
@@ -502,7 +503,7 @@ func TestSweep(t *testing.T) {
 
 // TestSweepTables is like TestSweep for movetables. Short runs cover the operations that differ most from resharding.
 func TestSweepTables(t *testing.T) {
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		sweep(t, mainKeyspace, "create", "cancel", "switch", "reverse", "complete", "rename")
 		return
 	}
@@ -511,7 +512,7 @@ func TestSweepTables(t *testing.T) {
 
 // sweepOptions samples the failpoints of each operation. Long runs use all of them, and every fault at every step boundary.
 func sweepOptions() workflowtest.Options {
-	if os.Getenv("PELORUS_LONG") != "" {
+	if testenv.AtLeast(testenv.Long) {
 		return workflowtest.Options{Timeout: 2 * waitTimeout}
 	}
 	return workflowtest.Options{Every: 40, Random: 2, Disturbed: 1, Timeout: 2 * waitTimeout}
@@ -565,7 +566,7 @@ func sweep(t *testing.T, source string, operations ...string) {
 				{"complete", func() { w.create(); w.switchOver() }, operate(migrate.Complete, nil), dry(migrate.Complete, nil)},
 				{"rename", func() { w.create(); w.switchOver() }, operate(migrate.Complete, rename), dry(migrate.Complete, rename)},
 			} {
-				if !slices.Contains(operations, op.name) || os.Getenv("PELORUS_LONG") == "" && (int(seed%2)+i)%len(flavors) != nth {
+				if !slices.Contains(operations, op.name) || !testenv.AtLeast(testenv.Long) && (int(seed%2)+i)%len(flavors) != nth {
 					continue
 				}
 				t.Run(op.name, func(t *testing.T) {

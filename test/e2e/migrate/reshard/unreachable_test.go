@@ -124,7 +124,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 			w.create()
 			var killOnce sync.Once
 			w.withHookedRunner(func(p run.Point) error {
-				if p.Step == "turn streams" && p.At == run.BeforeDo {
+				if p.Step == "reverse streams" && p.At == run.BeforeDo {
 					killOnce.Do(func() { w.stopAgent(sourceShard); w.killServer(sourceShard) })
 				}
 				return nil

@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Usage: test.sh unit|gate|full|long [AREA...]
+#
+# Runs one tier of tests with gotestsum and ends with the line "N passed, N failed, N skipped".
+# An area is one of the names below or a package pattern such as ./internal/topo/...
+# Each test declares its tier with internal/testenv. "test.sh packages [AREA...]" only lists the
+# packages of the areas.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+declare -A areas=(
+  [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server"
+  [gateway]="./internal/gateway/... ./test/conformance/drivers ./examples/..."
+  [txn]="./internal/redo ./internal/gateway/txn ./internal/agent/txresolver ./test/e2e/txn"
+  [agent]="./internal/agent/..."
+  [failover]="./internal/orch/... ./test/e2e/failover/..."
+  [fault]="./test/fault"
+  [sim]="./test/sim/..."
+  [migrate]="./internal/move/... ./internal/migrate/... ./test/e2e/migrate/..."
+  [upgrade]="./test/e2e/upgrade"
+  [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
+    ./internal/workflow/... ./test/harness/..."
+)
+
+fail() {
+  echo "test.sh: $*" >&2
+  exit 2
+}
+
+tier=${1:-}
+case $tier in
+unit | gate) seed=1 timeout=20m ;;
+full) seed=$((RANDOM + 1)) timeout=90m ;;
+long) seed=$((RANDOM + 1)) timeout=12h ;;
+packages) ;;
+*) fail "usage: test.sh unit|gate|full|long [AREA...]" ;;
+esac
+shift
+
+patterns=
+for area in "$@"; do
+  [[ $area == ./* || -n ${areas[$area]:-} ]] ||
+    fail "unknown area \"$area\"; use a package pattern or one of: ${!areas[*]}"
+  patterns+=" ${areas[$area]:-$area}"
+done
+packages=$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ${patterns:-./...} |
+  sed "s|^$(go list -m)|.|")
+if [ "$tier" = packages ]; then
+  echo "$packages"
+  exit
+fi
+
+export PELORUS_TIER=$tier PELORUS_SEED=${PELORUS_SEED:-$seed}
+export RAPID_SEED=$PELORUS_SEED RAPID_NOFAILFILE=true
+# The race detector otherwise waits one second at the end of each package.
+export GORACE=${GORACE:-atexit_sleep_ms=0}
+echo "PELORUS_TIER=$tier PELORUS_SEED=$PELORUS_SEED"
+
+results=bin/test-results
+mkdir -p "$results"
+rm -f "$results"/*.json
+if [ "$tier" != unit ]; then
+  export PELORUS_BIN=$PWD/bin/pelorus-test
+  go build -o "$PELORUS_BIN" ./cmd/pelorus
+fi
+
+# run NAME INCLUDE EXCLUDE FLAG...: tests the selected packages that match the regular expression
+# INCLUDE and do not match EXCLUDE.
+status=0
+run() {
+  local name=$1 selected
+  selected=$(grep -E "$2" <<<"$packages" | grep -vE "$3") || return 0
+  shift 3
+  go tool -modfile=tools/go.mod gotestsum --format pkgname --format-icons text \
+    --hide-summary skipped --jsonfile "$results/$name.json" \
+    -- -vet=off -count=1 -timeout "$timeout" "$@" $selected || status=1
+}
+
+# TEST_P is the number of packages that run at once. The default suits two cores.
+parallel=${TEST_P:-2}
+none='^$'
+# These packages are CPU-bound and start no goroutines (test/arch checks that), so the race detector
+# would only slow them down.
+pure='^./internal/orch/(analysis|decision)$'
+# These packages saturate the machine or need short leases, so they run one at a time.
+exclusive='^./test/(fault|sim|e2e/upgrade|e2e/txn)$'
+case $tier in
+unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(e2e|fault|conformance))' <<<"$packages") ;;
+gate) exclusive='^./test/fault$' ;;
+long) exclusive='^./(test|examples)/' pure=$none ;;
+esac
+
+run internal '^./(internal|cmd)/' "$pure" -p "$parallel" -race
+run pure "$pure" "$none" -p "$parallel"
+# The race detector distorts allocations, so tests that measure memory run again without it.
+run memory '^./internal/(gateway/session|mysql/wire|orch)$' "$none" -run '^TestFootprint'
+run clusters '^./(test|examples)/' "$exclusive" -p "$parallel"
+run exclusive "$exclusive" "$none" -p 1
+
+[ $status = 0 ] || echo "To repeat the random choices of this run, set PELORUS_SEED=$PELORUS_SEED"
+cat "$results"/*.json | go run ./test/tally
+exit $status
